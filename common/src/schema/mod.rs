@@ -33,6 +33,9 @@ mod mutes;
 pub mod pattern;
 mod site_attack;
 mod state;
+/// Unstable: only for the crates of this workspace.
+#[doc(hidden)]
+pub mod urls;
 
 #[doc(hidden)]
 pub use crate::compat::in_schema::*;

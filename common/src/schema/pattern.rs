@@ -2,11 +2,13 @@
 //!
 //! Silences are part of the state, so a change of what a pattern matches changes the result of a replay.
 
-use std::{cell::OnceCell, net::IpAddr};
+use std::{borrow::Cow, cell::OnceCell, net::IpAddr};
 
 use globset::{Glob, GlobSet, GlobSetBuilder};
 use idna::uts46::{AsciiDenyList, Hyphens, Uts46};
 use ipnet::IpNet;
+
+use super::urls::hide_queries;
 
 /// The objects that match any of several patterns. The default matches none.
 ///
@@ -39,8 +41,11 @@ impl ObjectPatterns {
     pub fn new(patterns: impl IntoIterator<Item: AsRef<str>>) -> Result<Self, InvalidPattern> {
         let [mut ids, mut hosts, mut sites] = [(); 3].map(|()| GlobSetBuilder::new());
         let mut networks = Vec::new();
-        for text in patterns {
-            let text = text.as_ref().trim();
+        for text in patterns
+            .into_iter()
+            .flat_map(|text| spellings(text.as_ref().trim()))
+        {
+            let text = text.as_str();
             ids.add(glob(text).map_err(InvalidPattern)?);
             if let Some(network) = network(text) {
                 networks.push(network);
@@ -136,6 +141,27 @@ impl IdParts {
     }
 }
 
+/// A pattern for a URL with a query also matches the id in which that query is hidden.
+fn spellings(pattern: &str) -> Vec<String> {
+    let mut all = vec![pattern.to_owned(), without_query(pattern).into_owned()];
+    all.dedup();
+    all
+}
+
+/// [Hides](hide_queries) the query in a pattern. Unless `=` follows, a question mark stands for any character.
+#[must_use]
+pub fn without_query(pattern: &str) -> Cow<'_, str> {
+    match query_of(pattern) {
+        Some(query) if !query.contains(['*', '[', ']', '{', '}']) => hide_queries(pattern),
+        _ => pattern.into(),
+    }
+}
+
+fn query_of(pattern: &str) -> Option<&str> {
+    let (_, query) = pattern.split_once('?')?;
+    query.contains('=').then_some(query)
+}
+
 /// Why a valid pattern probably does not match what its author means.
 #[must_use]
 pub fn likely_mistake(pattern: &str) -> Option<&'static str> {
@@ -146,6 +172,9 @@ pub fn likely_mistake(pattern: &str) -> Option<&'static str> {
         || pattern.split(".*").skip(1).any(has_any);
     match pattern.chars().next() {
         _ if is_regex => Some("looks like a regular expression: write * for any text"),
+        _ if query_of(pattern).is_some() && without_query(pattern) == pattern => Some(
+            "cannot match, because ids have only a hash of their query: write the whole URL, or * for its query",
+        ),
         None | Some('.') => Some("matches no site: write it as *.example.com"),
         Some('!') => Some("does not exclude objects: name those that are to match"),
         _ if pattern.contains([',', ';']) && !pattern.contains('{') => {
@@ -249,6 +278,7 @@ mod tests {
         ("https://Shop.example:8443/", "shop.example:8443 https://shop.example:8443/a", "shop.example shop.example:844"),
         ("shop.example/api/*", "https://shop.example/api/a shop.example/api/a/b", "shop.example shop.example/API/a"),
         ("http://shop.example/a", "shop.example/a", "shop.example/ab"),
+        ("https://shop.example/up?key=7", "shop.example/up?key=7 https://shop.example/up?~043a28139605", "shop.example/up?~3269255b1c51"),
         ("tcp://db.example", "tcp://db.example", "db.example"),
         ("MÜN*.example", "xn--mnchen-3ya.example https://xn--mnchen-3ya.example/a", ""),
         ("xn--mnchen-3ya.example", "münchen.example", ""),
@@ -276,6 +306,19 @@ mod tests {
                     assert_eq!(group.matches(id), expected, "{pattern}: {id}");
                 }
             }
+        }
+    }
+
+    #[test]
+    fn a_pattern_for_a_part_of_a_query_is_a_mistake() {
+        for (pattern, expected) in [
+            ("*?check=db*", true),
+            ("shop.example/up?key=*", true),
+            ("shop.example/up?key=7", false),
+            ("shop.example/up?*", false),
+            ("web?.example/a", false),
+        ] {
+            assert_eq!(likely_mistake(pattern).is_some(), expected, "{pattern}");
         }
     }
 

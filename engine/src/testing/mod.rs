@@ -300,7 +300,8 @@ impl<S: Scenario> TestDriver<S> {
             let row = self.row(&id)?;
             Some((id.into_owned(), row))
         };
-        get(object_id.into()).or_else(|| get(S::canonical(object_id)))
+        get(object_id.into())
+            .or_else(|| get(crate::voting::processor::keys::key_of::<S>(object_id)))
     }
 
     /// Commits, and returns the state of an object as a query would.

@@ -12,7 +12,7 @@ use common::{
         access::{Caller, Peer},
     },
     process::time::now_ms,
-    schema::{MuteAgent, UnmuteAgent},
+    schema::{MuteAgent, UnmuteAgent, urls::hide_queries},
 };
 use serde::Deserialize;
 
@@ -176,11 +176,17 @@ pub(super) fn note_refusal<A>(
     answer: &Response,
 ) {
     if let Some(problem) = answer.extensions().get::<Problem>() {
-        let path = uri.path();
+        // The id of an object can have a query, too.
+        let path = uri
+            .path()
+            .split("%3F")
+            .flat_map(|part| part.split("%3f"))
+            .next()
+            .unwrap_or_default();
         let reason = format!(
             "{}: {}",
             &path[..path.floor_char_boundary(100)],
-            problem.detail()
+            hide_queries(problem.detail())
         );
         context
             .senders

@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, fmt};
 
+use common::schema::urls;
 use serde::{
     Deserializer as _,
     de::{DeserializeOwned, Error as _, MapAccess, Visitor, value::MapDeserializer},
@@ -74,6 +75,15 @@ impl<'j> Fields<'j> {
             self.0.push((name.into(), value.into()));
         }
         is_missing
+    }
+
+    /// [Hides](hide_queries) the queries of URLs in all fields but the `kept` ones.
+    pub(crate) fn hide_queries(&mut self, kept: &[&str]) {
+        let fields = self
+            .0
+            .iter_mut()
+            .filter(|(name, _)| !kept.contains(&&**name));
+        fields.for_each(|(_, value)| hide_queries(value));
     }
 
     /// Moves the fields with these names into a `T`, if there are any and none needs a conversion. That is much faster than
@@ -163,6 +173,20 @@ impl<'j> Visitor<'j> for PlainObject {
             fields.0.push((name.into(), value));
         }
         Ok(fields)
+    }
+}
+
+/// Replaces the query of each URL in the texts of a value by its hash.
+pub(crate) fn hide_queries(value: &mut Value) {
+    match value {
+        Value::String(text) => {
+            if let Cow::Owned(hidden) = urls::hide_queries(text) {
+                *text = hidden;
+            }
+        }
+        Value::Array(items) => items.iter_mut().for_each(hide_queries),
+        Value::Object(fields) => fields.values_mut().for_each(hide_queries),
+        _ => {}
     }
 }
 

@@ -101,6 +101,7 @@ impl ObjectService {
         login: Option<&Login>,
         deadline: Option<Instant>,
     ) -> ObjectResult<(WriteReceipt, String)> {
+        let id = self.without_query(&id).into_owned();
         let id = self.stored_id(id, Duration::ZERO).await?;
         let arrived_ms = now_ms();
         let origin = ReportOrigin {

@@ -1,12 +1,12 @@
 //! Reads an object's state, and turns its row into reports and history.
 
-use std::time::Duration;
+use std::{borrow::Cow, time::Duration};
 
 use axum::http::StatusCode;
 use common::{
     avro::wire,
     process::time::now_ms,
-    schema::{CheckFields, ObjectState},
+    schema::{Capability, CheckFields, ObjectState, urls},
 };
 use engine::{
     runtime::task::intake::check_key,
@@ -20,7 +20,7 @@ use engine::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{ObjectError, ObjectResult, ObjectService, scenario::AnyScenario};
+use super::{ObjectError, ObjectResult, ObjectService, fields, scenario::AnyScenario};
 use crate::cluster::{
     ClusterError,
     read::{ObjectRead, ReadResult},
@@ -120,10 +120,30 @@ impl ObjectService {
         Ok((read, found))
     }
 
-    /// Returns the id under which an object is stored: `id` itself if such an object exists, otherwise the scenario's
-    /// canonical spelling of `id`. `stale` is as in [`ObjectRead`].
+    /// Until all instances hide the queries of URLs, none does. Otherwise, the votes of one URL would go to two objects.
+    pub(super) fn hides_queries(&self) -> bool {
+        self.cluster.query.all_have(Capability::HiddenQueries)
+    }
+
+    pub(super) fn without_query<'i>(&self, id: &'i str) -> Cow<'i, str> {
+        match self.hides_queries() {
+            true => urls::hide_queries(id),
+            false => id.into(),
+        }
+    }
+
+    /// The id that a new object gets: the scenario's canonical spelling of `id`, without the query of a URL.
+    pub(crate) fn new_id<'i>(&self, id: &'i str) -> Cow<'i, str> {
+        match self.without_query(id) {
+            Cow::Borrowed(id) => self.scenario.canonical(id),
+            Cow::Owned(id) => self.scenario.canonical(&id).into_owned().into(),
+        }
+    }
+
+    /// Returns the id under which an object is stored: `id` itself if such an object exists, otherwise its
+    /// [new id](Self::new_id). `stale` is as in [`ObjectRead`].
     pub(crate) async fn stored_id(&self, id: String, stale: Duration) -> ObjectResult<String> {
-        let canonical = self.scenario.canonical(&id);
+        let canonical = self.new_id(&id);
         if canonical == id {
             return Ok(id);
         }
@@ -187,7 +207,9 @@ impl ObjectService {
                 let mut events = check.events;
                 events.retain(|event| check.is_open || event.valid_until_ms > now_ms());
                 view.checks.push(CheckView {
-                    check_id: fields.check_id,
+                    check_id: fields
+                        .check_id
+                        .map(|id| urls::hide_queries(&id).into_owned()),
                     open: check.is_open,
                     began_at_ms: fields.began_at_ms,
                     valid_until_ms: check.events_end_ms.or(fields.valid_until_ms),
@@ -210,11 +232,13 @@ impl ObjectService {
         let (schema_id, datum) = wire::split(value).map_err(ObjectError::internal)?;
         let writer = self.registry.resolve(schema_id).await;
         let writer = writer.map_err(|error| ClusterError::unavailable(error.to_string()))?;
-        let report = match self.scenario.decode_report(&writer, datum) {
+        let mut report = match self.scenario.decode_report(&writer, datum) {
             Some(report) => report,
             // The rules have changed a verdict or the type of a field since the report was stored.
             None => writer.read(datum).map_err(ObjectError::internal)?,
         };
+        // An agent that writes to Kafka can send whole URLs.
+        fields::hide_queries(&mut report);
         // Releases without checks have stored reports without validating these fields.
         let check = self
             .scenario

@@ -27,6 +27,8 @@ const CHECK_FIELDS: [&str; 7] = [
     "event_window_ms",
     "event_summary",
 ];
+/// These fields identify what an object has stored, or have a format of their own, so their texts never change.
+const STORED_NAMES: [&str; 3] = ["agent_id", "check_id", "event_summary"];
 /// The field in which Fluent Bit adds the time to each record.
 const SHIPPER_TIME: &str = "date";
 
@@ -162,6 +164,9 @@ impl ObjectService {
             }
         }
         added.extend(complete(&mut fields, origin));
+        if self.hides_queries() {
+            fields.hide_queries(&STORED_NAMES);
+        }
         let mut report = self.scenario.encode_report(
             fields,
             &|name: &str| origin.is_strict && !added.contains(&name),
@@ -199,7 +204,7 @@ impl ObjectService {
             .map_err(ObjectError::Invalid)?;
         if let Some(id) = origin
             .object
-            .filter(|id| self.scenario.canonical(id) != self.scenario.canonical(object))
+            .filter(|id| self.new_id(id) != self.new_id(object))
         {
             return Err(ObjectError::Invalid(format!(
                 "the report is about {object:?}, not {id:?}"

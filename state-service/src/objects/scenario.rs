@@ -67,6 +67,7 @@ pub(crate) trait AnyScenario: Send + Sync {
     fn verdicts(&self) -> Vec<KnownVerdict>;
     fn canonical<'i>(&self, id: &'i str) -> Cow<'i, str>;
     fn check_object(&self, id: &str) -> Result<(), String>;
+    fn is_trouble(&self, vote: u8) -> bool;
 
     /// See [`ReportEncoder::encode`].
     fn encode_report(
@@ -165,6 +166,10 @@ impl<S: Scenario> AnyScenario for TypedScenario<S> {
 
     fn check_object(&self, id: &str) -> Result<(), String> {
         self.0.scenario.check_object(id)
+    }
+
+    fn is_trouble(&self, vote: u8) -> bool {
+        view::is_trouble(&*self.0.scenario, vote)
     }
 
     fn encode_report(

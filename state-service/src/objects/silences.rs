@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, time::Instant};
 
 use common::{
     process::time::now_ms,
-    schema::{Capability, Override, SetPatternSilence, Silence, pattern::likely_mistake},
+    schema::{
+        Capability, Override, SetPatternSilence, Silence,
+        pattern::{likely_mistake, without_query},
+    },
 };
 use engine::{
     runtime::instance::query::LocalTask,
@@ -73,7 +76,7 @@ impl ObjectService {
     /// Writes the command to each partition. Returns whether all have applied it by the `deadline`, and a warning for the client.
     pub(crate) async fn set_pattern_silence(
         &self,
-        command: SetPatternSilence,
+        mut command: SetPatternSilence,
         deadline: Option<Instant>,
     ) -> ObjectResult<(bool, Option<String>)> {
         for pattern in &command.objects {
@@ -83,6 +86,11 @@ impl ObjectService {
                     || self.current_state(pattern.trim()).await?.is_none())
             {
                 return Err(ObjectError::Invalid(format!("objects: {pattern:?} {why}")));
+            }
+        }
+        if self.hides_queries() {
+            for pattern in &mut command.objects {
+                *pattern = without_query(pattern).into_owned();
             }
         }
         let is_end = command.objects.is_empty();

@@ -152,7 +152,7 @@ impl ObjectService {
                 .map_err(|why| Rejected::new(Reason::InvalidObjectId, why))
         };
         check_id(&report.object)?;
-        let canonical = self.scenario.canonical(&report.object);
+        let canonical = self.new_id(&report.object);
         if canonical != report.object {
             check_id(&canonical)?;
             report.object = canonical.into_owned();

@@ -10,7 +10,7 @@ use common::{
     avro::{Encoder, Schema},
     kafka::{self, partitioner::partition_of, signature},
     now_ms,
-    schema::Command,
+    schema::{Command, urls::hide_queries},
 };
 use engine::{runtime::task::fates::Fates, voting::agents::signatures::Keyring};
 use parking_lot::Mutex;
@@ -112,6 +112,7 @@ impl ReportsWriter {
             delivery = self.send_once(object_id, value).await;
         }
         position(delivery.inspect_err(|error| {
+            let object_id = &*hide_queries(object_id);
             tracing::warn!(%error, object_id, "a record was not written");
         }))
     }

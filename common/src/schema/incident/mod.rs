@@ -174,9 +174,12 @@ impl Incident {
 
     /// Notes what an agent measured at `at_ms`. It becomes the peak if its rate is the highest so far.
     pub fn measure(&mut self, kind: Option<&str>, rate: Option<i64>, at_ms: i64) {
-        let kind = kind.map(shortened);
+        if self.peak.as_ref().is_some_and(|peak| peak.rate >= rate) {
+            return;
+        }
+        let kind = kind.map(super::urls::hide_queries);
+        let kind = kind.as_deref().map(shortened);
         match &mut self.peak {
-            Some(peak) if peak.rate >= rate => {}
             Some(peak) if peak.kind.as_deref() == kind => (peak.rate, peak.at_ms) = (rate, at_ms),
             _ if kind.is_none() && rate.is_none() => {}
             peak => {

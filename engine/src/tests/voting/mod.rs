@@ -16,6 +16,7 @@ mod signatures;
 mod silences;
 mod sites;
 mod time;
+mod urls;
 
 use common::schema::{
     Basis, Cause, SetState, SiteAttackReport, SiteAttackVerdict, UNDETERMINED, Verdict as _,

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use common::{
     avro::{Schema, wire},
-    schema::Evidence,
+    schema::{Evidence, urls::hide_queries},
 };
 
 use super::{Codecs, ScenarioProcessor};
@@ -48,8 +48,10 @@ pub(crate) fn raise(evidence: &mut Option<Box<Evidence>>, measured: Measurement<
     {
         return;
     }
-    let kind = measured.kind;
-    let kind = kind.map(|kind| &kind[..kind.floor_char_boundary(MAX_KIND_BYTES)]);
+    let kind = measured.kind.map(hide_queries);
+    let kind = kind
+        .as_deref()
+        .map(|kind| &kind[..kind.floor_char_boundary(MAX_KIND_BYTES)]);
     let known = evidence.get_or_insert_with(|| {
         Box::new(Evidence {
             kind: None,
@@ -68,7 +70,7 @@ pub(super) struct KindTally(BTreeMap<String, (usize, Option<i64>)>);
 
 impl KindTally {
     pub(super) fn add(&mut self, measured: Measurement<'_>) {
-        let Some(kind) = measured.kind else {
+        let Some(kind) = measured.kind.map(hide_queries) else {
             return;
         };
         let kind = &kind[..kind.floor_char_boundary(MAX_KIND_BYTES)];

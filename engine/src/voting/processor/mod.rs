@@ -40,6 +40,7 @@ mod expiry;
 mod findings;
 mod forgetting;
 mod incidents;
+pub(crate) mod keys;
 pub mod late;
 mod mutes;
 mod new_rules;
@@ -364,55 +365,6 @@ impl<S: Scenario> ScenarioProcessor<S> {
         self.rules = rules;
         self
     }
-}
-
-#[inline(always)]
-pub(crate) fn same_key<S: Scenario>(key: &[u8], object_id: &str) -> Result<(), Rejected> {
-    if key == object_id.as_bytes() {
-        Ok(())
-    } else {
-        is_canonical_key::<S>(key, object_id)
-    }
-}
-
-#[cold]
-fn is_canonical_key<S: Scenario>(key: &[u8], object_id: &str) -> Result<(), Rejected> {
-    if key == S::canonical(object_id).as_bytes() {
-        return Ok(());
-    }
-    let key = String::from_utf8_lossy(key);
-    Err(Rejected::new(
-        Reason::KeyMismatch,
-        format!("the key is {key:?}, the object id in the value is {object_id:?}"),
-    ))
-}
-
-/// Checks the key of a command. Returns `true` if the command will be processed under the canonical spelling of its
-/// key.
-pub(crate) fn is_for_another_key<S: Scenario>(
-    key: &[u8],
-    object_id: &str,
-    context: &mut Context<'_, Object<S>>,
-) -> Result<bool, Failure> {
-    same_key::<S>(key, object_id)?;
-    if context.objects.entry(key)?.get().is_some() {
-        return Ok(false);
-    }
-    let other = other_spelling::<S>(key, object_id);
-    let is_other = other.is_some();
-    if let Some(other) = other {
-        context.process_under(other);
-    }
-    Ok(is_other)
-}
-
-/// Returns the canonical spelling of an object id if `key` has another spelling. Call this only if no object is stored
-/// under `key`, because an existing object keeps its key.
-pub(crate) fn other_spelling<S: Scenario>(key: &[u8], object_id: &str) -> Option<Vec<u8>> {
-    let canonical = S::canonical(object_id);
-    // The canonical spelling must be its own canonical spelling. Otherwise, the record would be forwarded forever.
-    let is_final = canonical.as_bytes() != key && S::canonical(&canonical) == canonical;
-    is_final.then(|| canonical.into_owned().into_bytes())
 }
 
 impl<S: Scenario> Processor for ScenarioProcessor<S> {

@@ -2,11 +2,14 @@
 
 use common::{
     process::time::other_unit,
-    schema::{Capability, Cause, CheckFields},
+    schema::{Capability, Cause, CheckFields, urls::hide_queries},
 };
 
 use super::{
-    ScenarioProcessor, evidence, findings::Findings, late::LateReport, other_spelling, same_key,
+    ScenarioProcessor, evidence,
+    findings::Findings,
+    keys::{key_without_query, other_spelling, same_key},
+    late::LateReport,
     update::ObjectUpdate,
 };
 use crate::{
@@ -110,6 +113,10 @@ impl<S: Scenario> ScenarioProcessor<S> {
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
         self.admit(report, context)?;
+        if let Some(key) = key_without_query::<S>(report.record.key, context.layout) {
+            context.process_under(key);
+            return Ok(());
+        }
         // A forwarded vote is marked in its row, which an earlier release could not read.
         let is_forwarded = context.is_copy() && context.all_have(Capability::GracePeriods);
         let (mut update, objects) = ObjectUpdate::begin(self, report.record.key, context);
@@ -325,7 +332,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             }
             self.late.add(LateReport {
                 agent_id: opinion.agent_id.to_owned(),
-                object_id: opinion.object_id.to_owned(),
+                object_id: hide_queries(opinion.object_id).into_owned(),
                 age_ms: now_ms.saturating_sub(opinion.observed_at_ms),
                 at_ms: now_ms,
             });
@@ -335,7 +342,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             && self.threshold.is_reached_by(opinion.verdict)
             && !object.is_some_and(|object| object.had_alarm_at(opinion.observed_at_ms))
         {
-            activity.missed(opinion.object_id, now_ms);
+            activity.missed(&hide_queries(opinion.object_id), now_ms);
         }
         self.warn_of_late(opinion, is_copy, now_ms);
     }
@@ -363,7 +370,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 .clock
                 .was_away(trouble_ms..opinion.observed_at_ms, update.now_ms)
         {
-            activity.missed(opinion.object_id, update.now_ms);
+            activity.missed(&hide_queries(opinion.object_id), update.now_ms);
         }
     }
 
@@ -376,7 +383,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             warns_again_ms.set(now_ms.saturating_add(60_000));
             tracing::warn!(
                 agent_id = opinion.agent_id,
-                object_id = opinion.object_id,
+                object_id = &*hide_queries(opinion.object_id),
                 is_trouble,
                 was_forwarded = is_copy,
                 age_s = now_ms.saturating_sub(opinion.observed_at_ms) / 1_000,

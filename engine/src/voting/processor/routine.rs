@@ -73,7 +73,9 @@ impl<T: From<ObjectState>> RoutineWith<T> {
             &object.votes,
             |vote: S::Vote| vote.label() == state.verdict,
             |measured, _| {
-                kind = kind.take().or(measured.kind.map(str::to_owned));
+                kind = kind.take().or(measured
+                    .kind
+                    .map(|kind| common::schema::urls::hide_queries(kind).into_owned()));
             },
         );
         Ok(Some(Self {

@@ -31,7 +31,7 @@ use crate::{
             general::{Scenario, VoteValue},
             judge::Judge,
         },
-        votes::{Measurement, Opinion},
+        votes::{Measurement, Opinion, first_report::TroubleThreshold},
     },
 };
 
@@ -527,6 +527,15 @@ pub fn digest<S: Scenario>(
         }
         store.count_some(class_of_row::<S>)?;
     }
+}
+
+/// Does the stored vote with this index report trouble?
+///
+/// Unstable: only for the crates of this workspace.
+#[doc(hidden)]
+pub fn is_trouble<S: Scenario>(scenario: &S, vote: u8) -> bool {
+    let threshold = TroubleThreshold(scenario.trouble_from());
+    S::Vote::from_index(vote).is_some_and(|vote| threshold.is_reached_by(vote))
 }
 
 /// Is this verdict an alarm, or routine?

@@ -2,6 +2,8 @@
 
 use std::{fmt, time::Duration};
 
+use common::schema::urls::hide_queries;
+
 /// A longer delay of events causes a warning, because its reason may be a wrong clock; in ms.
 pub(super) const USUAL_DELAY_MS: i64 = 15 * 60_000;
 
@@ -89,6 +91,7 @@ fn wrong_clock(agent: &str, ahead_ms: i64) -> String {
 fn too_late(agent: &str, object: &str, late_ms: i64) -> String {
     let time =
         humantime::format_duration(Duration::from_secs(late_ms.unsigned_abs().div_ceil(1_000)));
+    let object = hide_queries(object);
     format!(
         "an event of {agent:?} about {object:?} arrived {time} too late to count: unless it has waited for the end of an outage, check \
          the agent's clock and time zone"

@@ -9,7 +9,10 @@ use crate::{
     },
     voting::{
         object::{MAX_COMMAND_BYTES, Object},
-        processor::{ScenarioProcessor, is_for_another_key, same_key},
+        processor::{
+            ScenarioProcessor,
+            keys::{is_for_another_key, same_key},
+        },
         scenario::general::Scenario,
     },
 };
@@ -34,10 +37,9 @@ pub(super) fn admit<S: Scenario>(
             context.request = Some(TaskRequest::Defer);
             return Ok(false);
         }
-    } else if is_for_another_key(record.key, key, context)? {
+    } else if is_for_another_key(record.key, key, conditions.if_version.is_some(), context)? {
         return Ok(false);
     }
-    let conditions = record.read::<Conditions>()?;
     if let Some(signature) = &signature {
         // Note the command even if it is rejected below. Otherwise, a replayed copy of it could succeed later.
         let replays = processor.partition.replays_mut();

@@ -15,3 +15,4 @@ mod signed_commands;
 mod simulated_agents;
 mod source_topic;
 mod time;
+mod urls;

@@ -1,0 +1,139 @@
+//! Hides the queries of URLs, because they often hold a key, as in `https://shop.example/health?api_key=…`.
+//!
+//! A query becomes `~` and a hash of its text, so two URLs stay two objects. Ids are stored keys, so the result for a text must
+//! never change.
+
+use std::{borrow::Cow, ops::Range};
+
+use sha2::{Digest as _, Sha256};
+
+/// Number of hexadecimal digits of a hash.
+const HASH_DIGITS: usize = 12;
+
+/// Replaces the query of each URL in an id or a text, together with its fragment. The result is borrowed if nothing has changed.
+///
+/// ```
+/// use common::schema::urls::hide_queries;
+///
+/// assert_eq!(hide_queries("shop.example/up?key=7 is down"), "shop.example/up?~043a28139605 is down");
+/// ```
+#[must_use]
+#[inline]
+pub fn hide_queries(text: &str) -> Cow<'_, str> {
+    if text.as_bytes().contains(&b'?') {
+        replace_queries(text)
+    } else {
+        Cow::Borrowed(text)
+    }
+}
+
+/// Would [`hide_queries`] change this text?
+#[must_use]
+#[inline]
+pub fn has_query(text: &str) -> bool {
+    matches!(hide_queries(text), Cow::Owned(_))
+}
+
+#[cold]
+fn replace_queries(text: &str) -> Cow<'_, str> {
+    let mut hidden = String::new();
+    for word_and_end in text.split_inclusive(ends_url) {
+        match query_in(word_and_end.trim_end_matches(ends_url)) {
+            Some(query) => hidden.extend([
+                &word_and_end[..query.start],
+                &hash(&word_and_end[query.clone()]),
+                &word_and_end[query.end..],
+            ]),
+            None => hidden.push_str(word_and_end),
+        }
+    }
+    if hidden == text {
+        Cow::Borrowed(text)
+    } else {
+        Cow::Owned(hidden)
+    }
+}
+
+/// No URL can have such a character.
+fn ends_url(character: char) -> bool {
+    character.is_whitespace() || matches!(character, '"' | '<' | '>')
+}
+
+/// Where the query of a word is, unless it is hidden already. The URL needs no scheme, because ids of sites often have none.
+fn query_in(word: &str) -> Option<Range<usize>> {
+    // The punctuation of a sentence must not change the hash.
+    let url = word.trim_end_matches(['.', ',', ':', ';', '!', '?', ')', ']', '\'']);
+    let (address, query) = url.split_once('?')?;
+    let has_host = !address.is_empty() && !address.starts_with('/');
+    let is_url = has_host && (address.contains(['/', '.']) || query.contains('='));
+    (is_url && !is_hash(query)).then_some(address.len() + 1..url.len())
+}
+
+fn is_hash(query: &str) -> bool {
+    let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    let digits = query.strip_prefix('~');
+    digits.is_some_and(|digits| digits.len() == HASH_DIGITS && digits.bytes().all(is_digit))
+}
+
+fn hash(query: &str) -> String {
+    let digest = Sha256::digest(query);
+    let digits = digest[..HASH_DIGITS / 2]
+        .iter()
+        .map(|byte| format!("{byte:02x}"));
+    format!("~{}", String::from_iter(digits))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn only_the_queries_of_urls_are_replaced() {
+        // The hashes are the first digits of `printf %s QUERY | sha256sum`.
+        for (text, expected) in [
+            (
+                "https://a.example/up?key=7",
+                "https://a.example/up?~043a28139605",
+            ),
+            (
+                "https://a.example/up?key=8",
+                "https://a.example/up?~3269255b1c51",
+            ),
+            ("intranet?key=7", "intranet?~043a28139605"),
+            ("a.example/up?token#part", "a.example/up?~6aa2cf8322ea"),
+            (
+                "Get \"http://a.example?key=7\": timeout (a.example?key=8).",
+                "Get \"http://a.example?~043a28139605\": timeout (a.example?~3269255b1c51).",
+            ),
+        ] {
+            assert_eq!(hide_queries(text), expected);
+        }
+        for text in [
+            "a.example/up",
+            "is a.example up?",
+            "why?not",
+            "GET /?id=1",
+            "?a=1",
+            "ü?",
+        ] {
+            assert!(!has_query(text), "{text}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(2_000))]
+
+        #[test]
+        fn a_hidden_query_stays_as_it_is(
+            before in r#"(a|ü|\.|/|\?|=|~|\)| |"){0,6}"#,
+            after in r#"(a|ü|\.|/|\?|=|~|\)| |"){0,6}"#,
+        ) {
+            let text = format!("{before} a.example/up?key=secret{after}");
+            let once = hide_queries(&text);
+            prop_assert!(!once.contains("secret"));
+            prop_assert!(!has_query(&once), "{}", once);
+        }
+    }
+}
