@@ -23,8 +23,15 @@ const BUILT_IN: [(&str, &str); 8] = [
     ("ntfy", include_str!("../../templates/ntfy.j2")),
 ];
 
+/// What the result of a template is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Output {
+    Text,
+    Html,
+}
+
 /// All built-in templates, with the filter `tojson` and the function `fail`.
-pub(super) fn built_in() -> Result<Environment<'static>> {
+pub(super) fn built_in(output: Output) -> Result<Environment<'static>> {
     let mut templates = Environment::new();
     // A misspelt variable is an error. Asking whether a variable exists is none.
     templates.set_undefined_behavior(UndefinedBehavior::SemiStrict);
@@ -34,9 +41,13 @@ pub(super) fn built_in() -> Result<Environment<'static>> {
         .keep_trailing_newline(true)
         .build()?;
     templates.set_syntax(syntax);
-    templates.set_auto_escape_callback(|name| match name {
-        "mail.html" => AutoEscape::Html,
-        _ => AutoEscape::None,
+    // MiniJinja chooses the escaping for each included file by its name. In HTML, an included text must be escaped too.
+    templates.set_auto_escape_callback(move |name| {
+        if output == Output::Html || name == "mail.html" {
+            AutoEscape::Html
+        } else {
+            AutoEscape::None
+        }
     });
     templates.add_function("fail", move |why| Err::<String, _>(invalid_operation(why)));
     templates.add_filter("tojson", move |value: minijinja::Value| {
@@ -78,7 +89,7 @@ pub(super) fn as_alarm(ended: &Notice) -> Notice {
 pub(crate) fn requests(config: &Config, template: &str, notice: &Notice) -> Result<Vec<Value>> {
     let view = Serde(TemplateData::of(config, notice));
     values(
-        built_in()?
+        built_in(Output::Text)?
             .render_named_str("template", template, view)?
             .as_bytes(),
     )
@@ -98,6 +109,11 @@ pub(crate) fn check(config: &Config, ended: &Notice) -> Result<()> {
     let Some(template) = &ended.template else {
         return Ok(());
     };
+    ensure!(
+        !includes_within_autoescape(template),
+        "autoescape does not escape an included file: outside of autoescape, write \
+         {{% set text %}}{{% include \"chat.txt\" %}}{{% endset %}}, and then {{{{ text | escape }}}}"
+    );
     let mut open = as_alarm(ended);
     for item in &mut open.items {
         // With this id, a template that does not quote texts gives no JSON.
@@ -105,6 +121,21 @@ pub(crate) fn check(config: &Config, ended: &Notice) -> Result<()> {
     }
     let mut all = [ended.clone(), open].into_iter().flat_map(samples);
     all.try_for_each(|sample| requests(config, template, &sample).map(drop))
+}
+
+/// Is there an `include` between `autoescape` and `endautoescape`?
+fn includes_within_autoescape(template: &str) -> bool {
+    let mut depth = 0;
+    for tag in template.split("{%").skip(1) {
+        let mut words = tag.split(|c: char| !c.is_ascii_alphabetic());
+        match words.find(|word| !word.is_empty()) {
+            Some("autoescape") => depth += 1,
+            Some("endautoescape") => depth -= 1,
+            Some("include") if depth > 0 => return true,
+            _ => {}
+        }
+    }
+    false
 }
 
 #[cfg(test)]

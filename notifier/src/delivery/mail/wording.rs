@@ -8,7 +8,7 @@ use minijinja::{Environment, ErrorKind, value::Serde};
 use crate::{
     config::Config,
     delivery::{
-        templates::{built_in, samples},
+        templates::{Output, built_in, samples},
         view::{SampleFields, TemplateData, one_line},
     },
     policy::notice::Notice,
@@ -31,9 +31,39 @@ pub(super) struct Wording {
 #[derive(Debug)]
 pub(super) struct MailTemplates {
     /// The templates in `--templates`, completed by the built-in ones.
-    templates: Environment<'static>,
-    built_in: Environment<'static>,
+    templates: TemplateSet,
+    built_in: TemplateSet,
     own: Vec<OwnTemplate>,
+}
+
+/// The same templates twice, because their values are escaped only if they are part of the HTML.
+#[derive(Debug, Clone)]
+struct TemplateSet {
+    for_text: Environment<'static>,
+    for_html: Environment<'static>,
+}
+
+impl TemplateSet {
+    fn built_in() -> Result<Self> {
+        Ok(Self {
+            for_text: built_in(Output::Text)?,
+            for_html: built_in(Output::Html)?,
+        })
+    }
+
+    fn add(&mut self, name: &'static str, source: String) -> Result<()> {
+        self.for_text.add_template_owned(name, source.clone())?;
+        Ok(self.for_html.add_template_owned(name, source)?)
+    }
+
+    fn render(&self, name: &str, view: &TemplateData) -> Result<String> {
+        let templates = match name {
+            HTML => &self.for_html,
+            _ => &self.for_text,
+        };
+        let rendered = templates.get_template(name)?.render(Serde(view));
+        rendered.with_context(|| format!("template {name}"))
+    }
 }
 
 /// A file in `--templates`.
@@ -47,7 +77,7 @@ struct OwnTemplate {
 impl MailTemplates {
     /// Reads the files in `--templates`, and tries each of them.
     pub(super) fn read(config: &Config) -> Result<Self> {
-        let built_in = built_in()?;
+        let built_in = TemplateSet::built_in()?;
         let mut all = Self {
             templates: built_in.clone(),
             built_in,
@@ -56,7 +86,8 @@ impl MailTemplates {
         let Some(folder) = &config.templates else {
             return Ok(all);
         };
-        for name in [TEXT, HTML, SUBJECT] {
+        // The HTML is last, because it can include the others.
+        for name in [TEXT, SUBJECT, HTML] {
             let path = folder.join(name);
             if path.exists() {
                 all.add(config, name, &path)
@@ -74,12 +105,12 @@ impl MailTemplates {
     fn add(&mut self, config: &Config, name: &'static str, path: &Path) -> Result<()> {
         const SENTENCE: &str = "Something is wrong";
         let source = common::process::text::read(path)?;
-        self.templates.add_template_owned(name, source)?;
+        self.templates.add(name, source)?;
         let mut shows_sentences = name != SUBJECT;
         for sample in samples(Notice::test("", &Routes::default(), 0)) {
             let mut view = TemplateData::of(config, &sample);
-            with_sample_fields(&mut view, |view| render(&self.templates, name, view))?;
-            let outage = render(&self.templates, name, &view.with_sentence(SENTENCE));
+            with_sample_fields(&mut view, |view| self.templates.render(name, view))?;
+            let outage = self.templates.render(name, &view.with_sentence(SENTENCE));
             shows_sentences &= outage.is_ok_and(|text| text.contains(SENTENCE));
         }
         self.own.push(OwnTemplate {
@@ -116,7 +147,7 @@ impl MailTemplates {
         view: &TemplateData,
         own: impl Fn(&str) -> Result<Option<String>>,
     ) -> Result<Wording> {
-        let built_in = |name| render(&self.built_in, name, view);
+        let built_in = |name| self.built_in.render(name, view);
         let own_text = own(TEXT)?;
         let html = match own(HTML)? {
             None if own_text.is_none() => Some(built_in(HTML)?),
@@ -138,7 +169,7 @@ impl MailTemplates {
     fn render_own(&self, name: &str, view: &TemplateData) -> Result<Option<String>> {
         let own = self.own.iter().find(|own| own.name == name);
         own.filter(|own| own.shows_sentences || view.has_only_objects())
-            .map(|_| render(&self.templates, name, view))
+            .map(|_| self.templates.render(name, view))
             .transpose()
     }
 }
@@ -159,11 +190,6 @@ fn with_sample_fields<T>(
             written => return written,
         }
     }
-}
-
-fn render(templates: &Environment<'_>, name: &str, view: &TemplateData) -> Result<String> {
-    let rendered = templates.get_template(name)?.render(Serde(view));
-    rendered.with_context(|| format!("template {name}"))
 }
 
 #[cfg(test)]

@@ -132,3 +132,25 @@ fn the_test_mail_shows_own_templates_and_their_errors() {
     let error = test_mail(&[(TEXT, fails_for_alarms)]).unwrap_err();
     assert!(format!("{error:#}").contains(TEXT), "{error:#}");
 }
+
+#[test]
+fn a_text_that_the_html_includes_is_escaped_once() {
+    let alarm = with_fields(notice(vec![state()]));
+    let team = "{% macro team(one) %}{{ one.fields.team }}{% endmacro %}\
+        {% if single %}{{ team(single) }}{% endif %}";
+    for html in [
+        "<pre>{% include 'mail.txt' %}</pre>",
+        "<pre>{% include 'chat.txt' %}</pre>",
+        "<pre>{% include 'subject.txt' %}</pre>",
+        "{% set text %}{% include 'mail.txt' %}{% endset %}<pre>{{ text }}</pre>",
+        "{% from 'mail.txt' import team %}<pre>{% if single %}{{ team(single) }}{% endif %}</pre>",
+    ] {
+        let wording = written(&[(TEXT, team), (HTML, html), (SUBJECT, team)], &alarm);
+        let html = wording.html.unwrap();
+        assert!(
+            html.contains("&lt;cards&gt;") && !html.contains("<cards>"),
+            "{html}"
+        );
+        assert!(wording.text.starts_with("<cards>"), "{}", wording.text);
+    }
+}
