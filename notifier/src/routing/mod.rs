@@ -26,6 +26,10 @@ pub(crate) const AGENT_PREFIX: &str = "expected-agent:";
 /// Stands for the mail server where a channel is named by the address of its recipient.
 pub(crate) const MAIL_SERVER: &str = "smtp";
 
+/// What to do about a text with several recipients.
+const ONE_AT_A_TIME: &str =
+    "separate recipients by commas in --to, and put each into quotes of its own in a file";
+
 /// What routes are selected for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RouteTarget<'a> {
@@ -136,17 +140,12 @@ impl fmt::Display for Receiver {
 impl FromStr for Receiver {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
-        let url = |text: &str| {
-            match text.parse::<Url>() {
-            // The secret of the second URL would be sent to the first host.
-            _ if text.contains(" webhook+") || text.contains(",webhook+") || text.contains(" http") => Err("put each URL into quotes of its own".to_owned()),
-            Ok(url) if matches!(url.scheme(), "http" | "https") && url.has_host() => Ok(url),
-            _ => Err("write webhook+https://HOST/PATH or alertmanager+https://HOST, and percent-encode a password".to_owned()),
-        }
-        };
+        let text = text.trim();
         match text.split_once('+') {
-            Some(("webhook", text)) => Ok(Self::Http(HttpEndpoint::Webhook(url(text)?))),
-            Some(("alertmanager", text)) => Ok(Self::Http(HttpEndpoint::Alertmanager(url(text)?))),
+            Some(("webhook", url)) => Ok(Self::Http(HttpEndpoint::Webhook(endpoint_url(url)?))),
+            Some(("alertmanager", url)) => {
+                Ok(Self::Http(HttpEndpoint::Alertmanager(endpoint_url(url)?)))
+            }
             // Do not show the text, because the path of a webhook can be a secret.
             _ if text.contains("://") => {
                 Err("write webhook+ or alertmanager+ before the URL, and nothing else".into())
@@ -155,12 +154,49 @@ impl FromStr for Receiver {
                 // This can be a mistyped URL, or the rest of one that was split at a comma.
                 if text.contains(['/', '#', '?', '=']) || text.len() > 20 && !text.contains('@') {
                     "a recipient is neither a mail address nor webhook+https://HOST/PATH".into()
+                } else if text.matches('@').count() > 1 {
+                    format!("{text:?} has several addresses: {ONE_AT_A_TIME}")
                 } else {
                     format!("{text:?} is no mail address: {error}")
                 }
             }),
         }
     }
+}
+
+/// Reads the URL after `webhook+` or `alertmanager+`. Errors do not show it, because it can be a secret.
+fn endpoint_url(text: &str) -> Result<Url, String> {
+    // The second recipient would get nothing, and its secret would be sent to the first one.
+    if has_second_recipient(text) {
+        return Err(format!(
+            "a URL is followed by another recipient: {ONE_AT_A_TIME}; percent-encode a password"
+        ));
+    }
+    match text.parse::<Url>() {
+        Ok(url) if matches!(url.scheme(), "http" | "https") && url.has_host() => Ok(url),
+        _ => Err(
+            "write webhook+https://HOST/PATH or alertmanager+https://HOST, and percent-encode a password"
+                .to_owned(),
+        ),
+    }
+}
+
+/// Does a URL or a mail address follow the URL at the start of `text`? A list in its query belongs to the URL.
+fn has_second_recipient(text: &str) -> bool {
+    let is_recipient = |part: &str| part.contains('@') || part.contains("://");
+    let before_query = text.split_once('?').map_or(text, |(before, _)| before);
+    text.contains("webhook+http")
+        || text.contains("alertmanager+http")
+        || text.split_whitespace().skip(1).any(is_recipient)
+        || before_query.split([',', ';']).skip(1).any(is_recipient)
+}
+
+/// Does the display name of `email` contain another address, as in `Ann <ann@example.com>; Bob`?
+fn hides_address(name: &str, email: &str) -> bool {
+    let is_other =
+        |word: &str| word.trim_matches('@').contains('@') && !word.eq_ignore_ascii_case(email);
+    let mut words = name.split(|c: char| c.is_whitespace() || ",;()'\"".contains(c));
+    name.contains(['<', '>']) || words.any(is_other)
 }
 
 /// Reads `Name <address>`, or an address alone. Unlike in a mail's header, the name needs no quotes if it has a comma
@@ -174,6 +210,9 @@ pub(crate) fn mailbox(text: &str) -> Result<Mailbox, AddressError> {
         // lettre's parser of mailboxes knows only ASCII.
         (Err(error), None) => Mailbox::new(None, text.parse().map_err(|_| error)?),
     };
+    if name.iter().any(|name| hides_address(name, email.as_ref())) {
+        return Err(AddressError::InvalidInput);
+    }
     let domain = idna::domain_to_ascii(email.domain()).map_err(|_| AddressError::InvalidDomain)?;
     let email = lettre::Address::new(email.user(), domain)?;
     Ok(Mailbox::new(name, email))

@@ -44,3 +44,36 @@ fn a_receiver_is_a_mail_address_or_a_url() {
         assert!(!why.contains("s3cret"), "{wrong}: {why}");
     }
 }
+
+#[test]
+fn a_text_with_two_recipients_is_rejected() {
+    let hook = "webhook+https://a.example/s3cret";
+    let alertmanager = "alertmanager+http://am:9093";
+    let recipients = [
+        "ann@example.com",
+        "Bob Roy <bob@example.com>",
+        hook,
+        alertmanager,
+    ];
+    let separators = [",", ", ", ";", "; ", " ", "\n", " and "];
+    for (first, separator, second) in itertools::iproduct!(recipients, separators, recipients) {
+        let text = format!("{first}{separator}{second}");
+        let why = text.parse::<Receiver>().expect_err(&text);
+        assert!(!why.contains("s3cret"), "{why}");
+    }
+    let why = "Ann <a@example.com>; Bob <b@example.com>".parse::<Receiver>();
+    assert!(why.unwrap_err().contains("separate recipients by commas"));
+}
+
+#[test]
+fn a_text_that_only_resembles_a_list_is_one_recipient() {
+    for text in [
+        "Lee, Ann <ann@example.com>",
+        "Ops @ ACME <ops@example.com>",
+        "Ann@example.com <ann@example.com>",
+        " webhook+https://a.example/send?to=a@example.com,b@example.com",
+        "webhook+https://me:s3cret@a.example/a,b#receiver=night shift",
+    ] {
+        assert!(text.parse::<Receiver>().is_ok(), "{text}");
+    }
+}
