@@ -4,6 +4,7 @@ use std::{
     ffi::OsString,
     io::{self, Write as _},
     process::ExitCode,
+    time::Duration,
 };
 
 use anyhow::{Context as _, Result, anyhow, bail};
@@ -22,16 +23,25 @@ use common::{
 use crate::{
     config::{Config, settings::NotifierSettings},
     delivery::{Dispatcher, SendResult, dead_letters::MAIL_REFUSED, smtp::reply::SmtpPhase},
-    leader::journal::read_to_end,
-    policy::{notice::Notice, recipient::Delivery},
+    leader::{comparison, journal::read_to_end, service::ServiceClient},
+    policy::{
+        notice::Notice,
+        recipient::Delivery,
+        reconcile::{ComparisonAnswer, ComparisonRequest},
+    },
     routing::{
-        Level, Receiver,
+        Level, Receiver, RouteTarget,
         contact::{ContactPoint, RecipientKind},
         routes::Routes,
         transition::TransitionPattern,
     },
+    watchdog::service::{ServiceProber, ServiceStatus},
 };
 use clap::{CommandFactory as _, Parser, ValueEnum, error::ErrorKind};
+use tokio::time::timeout;
+
+/// How long `resend` waits for the state service to confirm one message.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// What the program can do instead of running the notifier.
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -42,7 +52,7 @@ enum NotifierCommand {
     Routes,
     /// List the messages that were permanently rejected
     Refused,
-    /// Resend rejected messages
+    /// Resend rejected messages, without the alarms that are over
     Resend,
     /// Check the settings and the files they refer to, without connecting to Kafka
     Validate,
@@ -65,7 +75,20 @@ struct RoutesArgs {
 
 impl Validate for RoutesArgs {
     fn validate(&self) -> Vec<String> {
-        self.settings.validate()
+        self.settings.command_errors()
+    }
+}
+
+/// Send a test to each recipient, and show the responses
+#[derive(Debug, Parser)]
+struct TestArgs {
+    #[command(flatten)]
+    settings: NotifierSettings,
+}
+
+impl Validate for TestArgs {
+    fn validate(&self) -> Vec<String> {
+        self.settings.command_errors()
     }
 }
 
@@ -128,14 +151,13 @@ fn block_on(command: impl Future<Output = Result<ExitCode>>) -> Result<ExitCode>
     tokio::runtime::Runtime::new()?.block_on(command)
 }
 
-/// Reads the routes. Commands have no log, so this prints the warnings about them.
+/// Reads the routes for `test` and `routes`. These commands help to repair the settings, so they only print why a notifier
+/// would reject the routes.
 fn routes_of(settings: &NotifierSettings) -> Result<Routes> {
-    let routes = settings.routes()?;
-    let warnings = [
-        settings.config.warnings(&routes),
-        settings.warnings(&routes),
-    ];
-    warnings.iter().flatten().for_each(output::complain);
+    let routes = settings.config.routes()?;
+    for error in settings.route_errors(&routes) {
+        output::complain(format!("the notifier would not start: {error}"));
+    }
     Ok(routes)
 }
 
@@ -145,8 +167,8 @@ async fn read_files(settings: &NotifierSettings) -> Result<String> {
     Access::read(&config.access)?;
     Registry::new(&config.registry)?;
     Dispatcher::new(&config)?;
-    routes_of(settings)?;
     settings.heartbeat_url()?;
+    settings.notes().iter().for_each(output::complain);
     Ok(config.application_id)
 }
 
@@ -154,12 +176,15 @@ async fn read_files(settings: &NotifierSettings) -> Result<String> {
 async fn test(args: Vec<OsString>) -> Result<ExitCode> {
     let mut texts = args.iter().filter_map(|arg| arg.to_str());
     let has_to = texts.any(|arg| arg == "--to" || arg.starts_with("--to="));
-    let mut settings: NotifierSettings = parse_from(args);
+    let TestArgs { mut settings } = parse_from(args);
     if settings.config.routes.take_if(|_| has_to).is_some() {
         output::complain("the routes are not tested; to test them, leave out --to");
     }
     let dispatcher = Dispatcher::new(&settings.configs()[0])?;
     let routes = routes_of(&settings)?;
+    if let Some(mismatch) = settings.config.smtp.smtp_url.scheme_mismatch() {
+        output::complain(mismatch);
+    }
     let mut has_passed = test_mails(&settings.config, &dispatcher, &routes).await?;
     for to in routes.contacts() {
         if matches!(to.receiver, Receiver::Http(_)) {
@@ -174,7 +199,28 @@ async fn test(args: Vec<OsString>) -> Result<ExitCode> {
             Err(error) => format!("heartbeat: {error:#}; check --heartbeat-url"),
         });
     }
+    // An address that was set for the notifier is not tested, because an installation starts its services after the test.
+    if settings.watches_api_url() {
+        has_passed &= test_service(&settings.config).await?;
+    }
     Ok(u8::from(!has_passed).into())
+}
+
+/// Returns `true` if the notifier can watch the state service.
+async fn test_service(config: &Config) -> Result<bool> {
+    let access = Access::read(&config.access)?;
+    match ServiceProber::new(config, &access).probe().await {
+        ServiceStatus::Listed(_) | ServiceStatus::Ready => {
+            output::say("state service: responds at --api-url");
+            Ok(true)
+        }
+        ServiceStatus::PartlyChecked(why)
+        | ServiceStatus::Unchecked(why)
+        | ServiceStatus::Down(why) => {
+            output::say(format!("state service: {why}"));
+            Ok(false)
+        }
+    }
 }
 
 /// Returns `true` if the mail server has accepted a mail for each person.
@@ -279,28 +325,36 @@ async fn refused(args: RefusedArgs) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Sends refused messages again, and prints the answers.
+/// Sends what is still true of refused messages, and prints the answers.
 async fn resend(args: RefusedArgs) -> Result<ExitCode> {
-    let (first, routes) = (
-        Dispatcher::new(&args.settings.config)?,
-        args.settings.routes()?,
-    );
-    let configs = args.settings.configs();
-    let dispatchers =
-        Result::<Vec<_>>::from_iter(configs.iter().map(|config| first.for_application(config)))?;
-    let mut has_failed = false;
-    for RefusedMessage {
-        application,
-        place,
-        letter,
-    } in read_refused(&args).await?
-    {
-        let sent = send_again(&dispatchers[application], &routes, letter).await;
-        has_failed |= !(sent.iter()).any(|(_, answer)| answer.is_accepted());
-        output::say(match sent {
-            Ok((to, answer)) => format!("{place}  {to}: {answer}"),
-            Err(error) => format!("{place}  {error:#}"),
+    let config = &args.settings.config;
+    let first = Dispatcher::new(config)?;
+    let routes = config.routes()?;
+    let access = Access::read(&config.access)?;
+    let mut resenders = Vec::new();
+    for config in args.settings.configs() {
+        resenders.push(Resender {
+            dispatcher: first.for_application(&config)?,
+            service: ServiceClient::new(&config, &access)?,
+            routes: routes.of_applications(&[&config.application_id]),
         });
+    }
+    let mut has_failed = false;
+    for message in read_refused(&args).await? {
+        let place = message.place;
+        match resenders[message.application].resend(message.letter).await {
+            Ok((to, Some(answer))) => {
+                has_failed |= !answer.is_accepted();
+                output::say(format!("{place}  {to}: {answer}"));
+            }
+            Ok((to, None)) => {
+                output::say(format!("{place}  {to}: not sent, because it is outdated"));
+            }
+            Err(error) => {
+                has_failed = true;
+                output::say(format!("{place}  not sent: {error:#}"));
+            }
+        }
     }
     Ok(u8::from(has_failed).into())
 }
@@ -353,25 +407,73 @@ async fn refused_of(config: &Config) -> Result<Vec<(String, DeadLetter)>> {
     Ok(found)
 }
 
-/// Returns the name of the recipient, and its answer.
-async fn send_again(
-    dispatcher: &Dispatcher,
-    routes: &Routes,
-    letter: DeadLetter,
-) -> Result<(String, SendResult)> {
-    // A dead letter of the first release contains a state instead of a message.
-    let message = letter.value.filter(|_| letter.partition < 0);
-    let message = message.context("this dead letter has no message")?;
-    let to = String::from_utf8(letter.key.unwrap_or_default())?;
-    // The key is a mail address, or the whole URL of a webhook if release 0.3 or an older one has written it.
-    if let Ok(receiver) = to.parse::<Receiver>() {
-        let to = ContactPoint::new(receiver, &[]);
-        return Ok((to.to_string(), dispatcher.send_again(&to, &message).await));
+/// Sends the refused messages of one application again.
+struct Resender {
+    dispatcher: Dispatcher,
+    service: ServiceClient,
+    routes: Routes,
+}
+
+impl Resender {
+    /// Returns the recipient, and its answer. There is no answer if nothing in the message is still true.
+    async fn resend(&self, letter: DeadLetter) -> Result<(ContactPoint, Option<SendResult>)> {
+        let notice = serde_json::from_slice::<Notice>(&letter.value.unwrap_or_default());
+        // Dead letters of earlier releases can have a finished mail, or a state.
+        let notice = notice.ok().filter(|notice| !notice.covers.is_empty());
+        let notice = notice.context(
+            "an earlier release has stored this message, so it cannot be checked whether its alarms are over; see the page",
+        )?;
+        let to = self.recipient(&String::from_utf8(letter.key.unwrap_or_default())?)?;
+        let confirmed = timeout(CONFIRMATION_TIMEOUT, self.confirm(notice, &to)).await;
+        let confirmed = confirmed.context("no answer").flatten();
+        let confirmed = confirmed.context(
+            "cannot ask the state service whether the alarms are over, see --service-url",
+        )?;
+        let Some(notice) = confirmed else {
+            return Ok((to, None));
+        };
+        let attempt = self
+            .dispatcher
+            .send(&to, &notice.with_secrets_of(&to))
+            .await;
+        Ok((to, Some(attempt.answer)))
     }
-    let to = routes.contact(&to);
-    let to = to.context("neither --to nor --routes has the webhook of this message")?;
-    let notice = serde_json::from_slice::<Notice>(&message)?.with_secrets_of(to);
-    Ok((to.to_string(), dispatcher.send(to, &notice).await.answer))
+
+    /// `address` is a mail address, or the hash of a webhook's URL.
+    fn recipient(&self, address: &str) -> Result<ContactPoint> {
+        if let Some(to) = self.routes.contact(address) {
+            return Ok(ContactPoint::clone(to));
+        }
+        match address.parse() {
+            Ok(receiver @ Receiver::Mail(_)) => Ok(ContactPoint::new(receiver, &[])),
+            _ => bail!("neither --to nor --routes has the webhook of this message"),
+        }
+    }
+
+    /// The part of `notice` that the state service confirms.
+    async fn confirm(&self, notice: Notice, to: &ContactPoint) -> Result<Option<Notice>> {
+        let of_objects = ComparisonRequest::States(notice.object_ids());
+        let states = comparison::ask(&self.service, of_objects).await?;
+        let alarms = comparison::ask(&self.service, ComparisonRequest::Alarms).await?;
+        let (ComparisonAnswer::States(states), ComparisonAnswer::Alarms(mut alarms)) =
+            (states, alarms)
+        else {
+            bail!("it is behind, so try again later");
+        };
+        let Some(mut notice) = notice.still_true(&states.into_iter().collect(), now_ms()) else {
+            return Ok(None);
+        };
+        // A webhook resolves its whole group if a message says that no other alarm is open.
+        for cover in &notice.covers {
+            alarms.remove(&cover.object_id);
+        }
+        alarms.retain(|id, listed| {
+            let mut routes = self.routes.of_target(RouteTarget::Object(id));
+            listed.is_alarm && routes.any(|route| route.has(&to.address))
+        });
+        notice.others_open = alarms.len();
+        Ok(Some(notice))
+    }
 }
 
 #[cfg(test)]

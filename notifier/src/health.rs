@@ -65,6 +65,8 @@ impl Component {
     pub(crate) const ROUTES: Self = Self(5, "routes file");
     /// Works unless the watchdog has found that alarms cannot get through.
     pub(crate) const OUTAGE: Self = Self(6, "outage");
+    /// Works unless a login or a proxy keeps the watchdog from checking the state service.
+    pub(crate) const SERVICE: Self = Self(7, "state service");
 }
 
 /// What the active notifier works on.

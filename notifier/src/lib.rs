@@ -70,7 +70,7 @@ pub fn main() -> Result<ExitCode> {
 /// returns at most 9 s after `shutdown`. A thread may still wait for Kafka then.
 ///
 /// # Errors
-/// The notifier cannot start (an address is in use, a file cannot be read, a topic has wrong settings), or an error
+/// The notifier cannot start (`config` has no address of the state service, no route reports outages, an address is in use, a file cannot be read, a topic has wrong settings), or an error
 /// occurs that a retry cannot repair.
 pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
     run_all(NotifierSettings::of(config), shutdown).await

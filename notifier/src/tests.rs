@@ -36,11 +36,51 @@ pub(crate) fn shared(config: &Config, health: &Health) -> SendContext {
     }
 }
 
+/// Serves `router` until the test ends. Returns its URL.
+pub(crate) async fn serve(router: axum::Router) -> String {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(axum::serve(listener, router).into_future());
+    url
+}
+
+#[tokio::test]
+async fn a_program_cannot_run_a_notifier_without_a_state_service() {
+    let args = ["notifier", "--to=a@localhost", "--listen=127.0.0.1:0"];
+    let config: Config = try_parse(args.map(Into::into).into()).unwrap();
+    let error = run(config, Shutdown::new()).await.unwrap_err();
+    assert!(error.to_string().contains("--service-url"), "{error}");
+}
+
+#[tokio::test]
+async fn a_reload_that_leaves_outages_without_a_recipient_keeps_the_old_routes() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let text = "[[routes]]\nname = 'all'\nrecipients = ['a@localhost']\n";
+    std::fs::write(&file, text).unwrap();
+    let args = ["notifier", "--routes", file.path().to_str().unwrap()];
+    let settings = NotifierSettings::of(try_parse(args.map(Into::into).into()).unwrap());
+    let (current, watched) = watch::channel(settings.routes().unwrap());
+    let known = read_file(&settings.config);
+    std::fs::write(&file, format!("{text}objects = ['shop']")).unwrap();
+    let healths = [Health::default()];
+    let pause = Duration::from_millis(10);
+    let reported = timeout(Duration::from_secs(30), async {
+        while !healths[0].problems().concat().contains("outages = true") {
+            sleep(pause).await;
+        }
+    });
+    tokio::select! {
+        ended = reload_routes(&settings, known, &current, &healths, pause) => panic!("{ended:?}"),
+        reported = reported => reported.unwrap(),
+    }
+    assert!(!watched.has_changed().unwrap());
+}
+
 #[tokio::test]
 async fn a_routes_file_that_is_gone_is_reported() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("routes.toml");
-    let text = "[[routes]]\nname = \"all\"\nrecipients = [\"a@example.com\"]\n";
+    let text = "[[routes]]\nname = \"all\"\nrecipients = [\"a@localhost\"]\n";
     std::fs::write(&path, text).unwrap();
     let args = ["notifier", "--routes", path.to_str().unwrap()];
     let config: Config = try_parse(args.map(Into::into).into()).unwrap();

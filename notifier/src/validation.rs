@@ -17,17 +17,14 @@ use crate::{
 };
 
 impl Config {
-    /// The routes of the file, and a route for `--to`. Logs the [warnings](Self::warnings) about them.
+    /// The routes of the file, and a route for `--to`.
     pub(crate) fn routes(&self) -> anyhow::Result<Routes> {
         let routes = self.read_routes();
-        let routes = routes.map_err(|errors| anyhow::anyhow!(errors.join("; ")))?;
-        for warning in self.warnings(&routes) {
-            tracing::warn!("{warning}");
-        }
-        Ok(routes)
+        routes.map_err(|errors| anyhow::anyhow!(errors.join("; ")))
     }
 
-    fn read_routes(&self) -> Result<Routes, Vec<String>> {
+    /// The routes, without the checks that need all of them.
+    fn parse_routes(&self) -> Result<Routes, Vec<String>> {
         let mut all = match &self.routes {
             Some(path) => routes::file::read(path)?,
             None => Vec::new(),
@@ -35,7 +32,16 @@ impl Config {
         if !self.to.is_empty() {
             all.push(Route::everything("--to", self.to.clone()));
         }
-        let (routes, mut errors) = (Routes::new(all), Vec::new());
+        Ok(Routes::new(all))
+    }
+
+    fn read_routes(&self) -> Result<Routes, Vec<String>> {
+        let routes = self.parse_routes()?;
+        let mut errors = routes.unused_keys();
+        for route in routes.settings() {
+            let unknown = route.time_zone.as_deref().and_then(unknown_zone);
+            errors.extend(unknown.map(|why| format!("route {:?}: time_zone: {why}", route.name)));
+        }
         for to in routes.contacts() {
             if let Err(why) = templates::check(self, &Notice::test(&to.address, &routes, 0)) {
                 errors.push(format!("--routes: the template of the {to}: {why:#}"));
@@ -44,32 +50,19 @@ impl Config {
         errors.is_empty().then_some(routes).ok_or(errors)
     }
 
-    /// Warnings about settings and routes that are valid, but probably not intended. They do not stop the notifier.
-    pub(crate) fn warnings(&self, routes: &Routes) -> Vec<String> {
-        let mut warnings = Vec::new();
-        for route in routes.settings() {
-            let name = |warning| format!("route {:?}: {warning}", route.name);
-            warnings.extend(route.warnings().into_iter().map(name));
-        }
-        let zones = routes.settings().flat_map(|route| &route.time_zone);
-        for zone in zones.chain([&self.time_zone]) {
-            if zone != "UTC" && TimeZone::get(zone).is_err() {
-                warnings.push(format!(
-                    "this system has no time zone {zone:?}, so it is not used"
-                ));
-            }
-        }
+    /// The error if mails to other machines would come from `localhost`. The first mail server accepts such a mail, and a
+    /// later one drops it, so the notifier would never learn of the loss.
+    fn local_sender(&self, routes: &Routes) -> Option<String> {
         let is_local = |mailbox: &Mailbox| mailbox.email.domain() == "localhost";
         let is_far = |to: &Receiver| matches!(to, Receiver::Mail(to) if !is_local(to));
-        warnings.extend(self.smtp.smtp_url.scheme_mismatch());
         let sender = self.sender();
-        if is_local(&sender) && routes.contacts().any(|to| is_far(&to.receiver)) {
-            let from = &sender.email;
-            warnings.push(format!(
-                "other machines may drop mails from {from}: set --from"
-            ));
-        }
-        warnings
+        let is_wrong = is_local(&sender) && routes.contacts().any(|to| is_far(&to.receiver));
+        is_wrong.then(|| {
+            format!(
+                "other machines drop emails from {}: set a sender, as in --from alerts@example.com (NOTIFIER_FROM)",
+                sender.email
+            )
+        })
     }
 
     /// The errors in all settings. Unlike [`Validate::validate`], this accepts settings without a recipient.
@@ -81,6 +74,7 @@ impl Config {
         if self.replication_factor == 0 || self.replication_factor < -1 {
             errors.push("--replication-factor: at least 1, or -1 for the brokers' default".into());
         }
+        errors.extend(unknown_zone(&self.time_zone).map(|why| format!("--time-zone: {why}")));
         errors.extend(self.smtp.errors());
         let journal = journal::settings(&self.kafka, &self.journal());
         errors.extend(self.kafka.mistakes(&journal));
@@ -98,57 +92,52 @@ impl Validate for Config {
     }
 }
 
+fn unknown_zone(name: &str) -> Option<String> {
+    let is_unknown = name != "UTC" && TimeZone::get(name).is_err();
+    is_unknown.then(|| {
+        format!("this system has no time zone {name:?}: write one such as Europe/Berlin, or install tzdata")
+    })
+}
+
 impl NotifierSettings {
-    /// Like [`Config::routes`], and also logs the [warnings](Self::warnings) that depend on the applications.
+    /// The routes for a notifier that runs. Unlike [`Config::routes`], this fails for [routes that would lose
+    /// messages](Self::route_errors).
     pub(crate) fn routes(&self) -> anyhow::Result<Routes> {
         let routes = self.config.routes()?;
-        for warning in self.warnings(&routes) {
-            tracing::warn!("{warning}");
-        }
+        let errors = self.route_errors(&routes);
+        anyhow::ensure!(errors.is_empty(), errors.join("; "));
         Ok(routes)
     }
 
-    /// Warnings in addition to [`Config::warnings`]. A route may name an unknown application, because several notifiers
-    /// can share one routes file.
-    pub(crate) fn warnings(&self, routes: &Routes) -> Vec<String> {
-        let ids = self
-            .configs()
-            .into_iter()
-            .map(|config| config.application_id)
-            .collect_vec();
-        let mut warnings = Vec::new();
+    /// Why a notifier with these settings and `routes` would lose messages.
+    pub(crate) fn route_errors(&self, routes: &Routes) -> Vec<String> {
+        let configs = self.configs().into_iter();
+        let ids = configs.map(|config| config.application_id).collect_vec();
+        let mut errors = Vec::from_iter(self.config.local_sender(routes));
         for route in routes.settings() {
-            let name = &route.name;
-            if route.applications.as_ref().is_some_and(Vec::is_empty) {
-                warnings.push(format!(
-                    "route {name:?}: applications is empty, so nothing matches"
-                ));
-            }
-            for id in route
-                .applications
-                .iter()
-                .flatten()
-                .filter(|id| !ids.contains(id))
-            {
-                warnings.push(format!(
-                    "route {name:?}: this notifier has no application {id:?}"
+            let named = route.applications.iter().flatten();
+            for id in named.filter(|id| !ids.contains(id)) {
+                errors.push(format!(
+                    "route {:?}: applications: this notifier has no {id:?}: remove it, or write one of {}",
+                    route.name,
+                    ids.join(", ")
                 ));
             }
         }
         for id in ids.iter().filter(|_| !self.outage_after.is_zero()) {
             let mut own = routes.of_target(RouteTarget::Outage(Some(id)));
             if own.next().is_none() {
-                warnings.push(format!(
-                    "no route reports outages of {id}: add `outages = true` to one"
+                errors.push(format!(
+                    "no recipient would be notified if alerting for {id} stopped: in the routes file, add \
+                     `outages = true` to the route of your operators"
                 ));
             }
         }
-        warnings
+        errors
     }
-}
 
-impl Validate for NotifierSettings {
-    fn validate(&self) -> Vec<String> {
+    /// The errors that also keep the commands `test` and `routes` from working.
+    pub(crate) fn command_errors(&self) -> Vec<String> {
         let mut errors = self.config.validate();
         let repeated = self
             .applications
@@ -159,6 +148,43 @@ impl Validate for NotifierSettings {
         errors.extend(self.heartbeat_url().err().map(|error| format!("{error:#}")));
         if self.heartbeat_interval.is_zero() {
             errors.push("--heartbeat-interval: must be above 0".into());
+        }
+        errors
+    }
+
+    /// Is the state service watched at `--api-url`, because no other address is set?
+    pub(crate) fn watches_api_url(&self) -> bool {
+        let config = &self.config;
+        self.applications.is_empty() && config.service_url.is_none() && config.api_url.is_some()
+    }
+
+    /// Remarks on settings that are valid, but may not do what their author expects.
+    pub(crate) fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::from_iter(self.config.smtp.smtp_url.scheme_mismatch());
+        if self.watches_api_url() {
+            notes.push(
+                "the notifier watches the state service at --api-url; `notifier test` shows whether that works. If it \
+                 does not, set --service-url (NOTIFIER_SERVICE_URL) to the service's own address"
+                    .to_owned(),
+            );
+        }
+        if self.config.page_url() != self.config.api_url {
+            notes.push("links in messages leave out the login in --api-url".to_owned());
+        }
+        notes
+    }
+}
+
+impl Validate for NotifierSettings {
+    fn validate(&self) -> Vec<String> {
+        let mut errors = self.command_errors();
+        if let Err(error) = self.configs()[0].service_address() {
+            errors.push(error.to_string());
+        }
+        if let Ok(routes) = self.config.parse_routes()
+            && routes.contacts().next().is_some()
+        {
+            errors.extend(self.route_errors(&routes));
         }
         errors
     }

@@ -16,7 +16,7 @@ fn an_empty_variable_is_not_set() {
     let output = Command::new(env!("CARGO_BIN_EXE_notifier"))
         .env_clear()
         .envs(variables.map(|name| (name, "")))
-        .args(["--to", "a@example.com", "--retry-pause", "0s"])
+        .args(["--to=a@localhost", "--service-url=a", "--retry-pause=0s"])
         .output()
         .unwrap();
     let said = String::from_utf8(output.stderr).unwrap();

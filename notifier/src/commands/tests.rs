@@ -130,3 +130,54 @@ async fn the_test_fails_unless_the_heartbeat_arrives() {
         );
     }
 }
+
+#[tokio::test]
+async fn the_test_fails_unless_the_service_responds_at_the_api_url() {
+    use axum::{Router, routing::get};
+    let router = Router::new()
+        .route("/open/v1/agents", get(async || r#"{"agents": []}"#))
+        .fallback(async || "Sign in");
+    let base = crate::tests::serve(router).await;
+    for (path, code) in [("open", 0), ("guarded", 1)] {
+        let args = [
+            "notifier",
+            &format!("--to=webhook+{base}/hook"),
+            &format!("--api-url={base}/{path}"),
+        ];
+        let found = test(args.map(Into::into).into()).await.unwrap();
+        assert_eq!(found, ExitCode::from(code), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_message_that_cannot_be_confirmed_is_not_resent() {
+    use crate::delivery::mail::tests::{config, storm};
+    let server = TestServer::start(&[]).await;
+    let mut config = config();
+    config.smtp.smtp_url = server.url.parse().unwrap();
+    config.api_url = Some(crate::tests::serve(axum::Router::new()).await);
+    let resender = Resender {
+        dispatcher: Dispatcher::new(&config).unwrap(),
+        service: ServiceClient::new(&config, &Access::open()).unwrap(),
+        routes: Routes::default(),
+    };
+    for (value, expected) in [
+        (serde_json::to_vec(&storm()).unwrap(), "see --service-url"),
+        (b"Subject: UNDER ATTACK".to_vec(), "an earlier release"),
+    ] {
+        let letter = DeadLetter {
+            topic: String::new(),
+            partition: -1,
+            offset: -1,
+            timestamp_ms: None,
+            reason: MAIL_REFUSED.to_owned(),
+            detail: String::new(),
+            key: Some(b"a@example.com".to_vec()),
+            value: Some(value),
+            failed_at_ms: 0,
+        };
+        let error = resender.resend(letter).await.unwrap_err();
+        assert!(error.to_string().contains(expected), "{error}");
+    }
+    assert_eq!(server.commands(), "");
+}

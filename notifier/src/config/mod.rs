@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
+use anyhow::Context as _;
 use clap::Parser;
 use common::{
     avro::registry::RegistryArgs,
@@ -14,6 +15,7 @@ use common::{
 };
 use jiff::tz::TimeZone;
 use lettre::message::Mailbox;
+use url::Url;
 
 use crate::{
     policy::Timing,
@@ -43,13 +45,18 @@ const NO_SENDER: &str = "notifier@localhost";
     after_help = "\
 Examples:
   Everything to one person, through the mail server on this machine:
-    notifier --to on-call@example.com
+    notifier --service-url localhost:8080 --from alerts@example.com --to on-call@example.com
 
   Routes from a file, through a provider:
     SMTP_PASSWORD_FILE=/run/secrets/smtp notifier --routes routes.toml \\
+      --api-url https://states.example.com \\
       --smtp-url smtps://mail.example.com --smtp-user notifier --from notifier@example.com
 
   routes.toml:
+    [[routes]]
+    name = \"on call\"                        # all incidents, and outages of the alerting itself
+    recipients = [\"on-call@example.com\"]
+
     [[routes]]
     name = \"shops\"
     recipients = [\"Shop desk <shops@example.com>\", \"webhook+https://chat.example.com/hook\"]
@@ -107,7 +114,7 @@ pub struct Config {
         help_heading = "Mail"
     )]
     pub routes: Option<PathBuf>,
-    /// Sender of the emails. Default: --smtp-user, if that is an email address
+    /// Sender of the emails; required unless all recipients are at localhost. Default: --smtp-user, if that is an email address
     #[arg(
         long,
         env = "NOTIFIER_FROM",
@@ -123,13 +130,21 @@ pub struct Config {
         env = "NOTIFIER_API_URL",
         value_name = "URL",
         value_parser = api_url,
+        // A URL can have a password.
+        hide_env_values = true,
         help_heading = "Mail"
     )]
     pub api_url: Option<String>,
-    /// Address at which the notifier reaches the state service, for its health, its expected agents, and the current votes and
-    /// rates in messages. It logs in with the token of the instances in --access-file. Default: --api-url, without a login and
-    /// without health checks
-    #[arg(long, env = "NOTIFIER_SERVICE_URL", value_name = "URL", value_parser = api_url, help_heading = "Mail")]
+    /// Address at which the notifier watches the state service. It logs in with the token of the instances in --access-file.
+    /// Default: --api-url, without that token. One of the two is required
+    #[arg(
+        long,
+        env = "NOTIFIER_SERVICE_URL",
+        value_name = "URL",
+        value_parser = api_url,
+        hide_env_values = true,
+        help_heading = "Mail"
+    )]
     pub service_url: Option<String>,
     /// Time zone of messages, such as Europe/Berlin; a route can have its own
     #[arg(
@@ -209,11 +224,26 @@ pub(crate) fn api_url(text: &str) -> Result<String, String> {
     } else {
         format!("http://{text}")
     };
-    let parsed = url::Url::parse(&url).map_err(|error| error.to_string())?;
-    match parsed.scheme() {
-        "http" | "https" => Ok(url),
-        _ => Err("write http://HOST:PORT or https://HOST".to_owned()),
+    let parsed = Url::parse(&url).map_err(|error| error.to_string())?;
+    if !matches!(parsed.scheme(), "http" | "https") {
+        return Err("write http://HOST:PORT or https://HOST".to_owned());
     }
+    // Each of these can be a secret, or the rest of a password, and links would show it.
+    if parsed.query().is_some() || parsed.fragment().is_some() || parsed.path().contains('@') {
+        return Err("write the address without ? and #, and percent-encode a password".to_owned());
+    }
+    Ok(url)
+}
+
+/// `url` without its user name and password.
+fn without_login(url: &str) -> Option<String> {
+    if !url.contains('@') {
+        return Some(url.to_owned());
+    }
+    let mut parsed = Url::parse(url).ok()?;
+    parsed.set_username("").ok()?;
+    parsed.set_password(None).ok()?;
+    Some(parsed.into())
 }
 
 /// A duration in ms, as the policy takes it.
@@ -222,6 +252,20 @@ pub(crate) fn millis(duration: Duration) -> i64 {
 }
 
 impl Config {
+    /// The address at which the notifier watches the state service. It can have a password.
+    pub(crate) fn service_address(&self) -> anyhow::Result<&str> {
+        let address = self.service_url.as_deref().or(self.api_url.as_deref());
+        address.context(
+            "the notifier must watch the state service: give its address, as in --service-url http://localhost:8080 \
+             (NOTIFIER_SERVICE_URL), or --api-url, or --applications",
+        )
+    }
+
+    /// The address of the page, for links in messages: `--api-url` without its login.
+    pub(crate) fn page_url(&self) -> Option<String> {
+        without_login(self.api_url.as_deref()?)
+    }
+
     /// The sender of the mails. Without `--from`, that is the login if it is an address, because providers refuse others.
     pub(crate) fn sender(&self) -> Mailbox {
         let login = self

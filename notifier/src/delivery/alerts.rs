@@ -48,12 +48,14 @@ pub(super) fn encode(config: &Config, to: &HttpEndpoint, notice: &Notice) -> Val
     let is_firing = notice.others_open > 0 || notice.covers.iter().any(|cover| cover.is_open);
     if is_hook {
         let name = notice.items.first().map(|item| &item.state.scenario);
-        // The watchdog's alerts are a group of their own, so that their end does not resolve the group of the incidents.
+        // The watchdog's alerts and tests are groups of their own, so that their end does not resolve the group of the incidents.
         let (group_key, group_labels) = if notice.is_of_watchdog() {
             (
                 format!("{{}}:{{watchdog={id:?}}}"),
                 json!({"alertname": name}),
             )
+        } else if notice.is_test() {
+            (format!("{{}}:{{test={id:?}}}"), json!({"alertname": name}))
         } else {
             (
                 format!("{{}}:{{application={id:?}}}"),
@@ -69,7 +71,7 @@ pub(super) fn encode(config: &Config, to: &HttpEndpoint, notice: &Notice) -> Val
             "groupLabels": group_labels,
             "commonLabels": common(&alerts, "labels"),
             "commonAnnotations": common(&alerts, "annotations"),
-            "externalURL": config.api_url.as_deref().unwrap_or_default(),
+            "externalURL": config.page_url().unwrap_or_default(),
             "alerts": alerts,
         })
     } else {

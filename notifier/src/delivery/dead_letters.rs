@@ -1,5 +1,4 @@
-//! Writes records that are not states, and messages that were refused, to the dead-letter topic with their original
-//! bytes.
+//! Writes records that are not states, and notices that were refused, to the dead-letter topic.
 
 use std::time::Duration;
 
@@ -13,7 +12,10 @@ use common::{
 use rdkafka::{error::KafkaError, producer::FutureRecord};
 use tokio::{sync::OnceCell, time::timeout};
 
-use crate::config::{Config, Timeouts};
+use crate::{
+    config::{Config, Timeouts},
+    policy::notice::Notice,
+};
 
 /// The reason of a dead letter that contains a refused message.
 pub(crate) const MAIL_REFUSED: &str = "mail-refused";
@@ -65,13 +67,13 @@ impl DeadLetters {
         Ok(())
     }
 
-    /// Writes a message that a server has refused for good. The key is the recipient's address, and the value is the
-    /// mail, or the notice to a webhook. A message has no source record. So the dead letter names its own topic as the source, and partition and
-    /// offset are -1.
+    /// Writes a message that a server has refused for good. The key is the recipient's address. The value is the notice as
+    /// JSON, because a request can contain secrets, and `resend` must know the objects. A message has no source record. So
+    /// the dead letter names its own topic as the source, and partition and offset are -1.
     pub(crate) async fn write_message(
         &self,
         to: &str,
-        bytes: &[u8],
+        notice: &Notice,
         detail: &str,
         timeouts: Timeouts,
     ) -> Result<()> {
@@ -81,7 +83,7 @@ impl DeadLetters {
             offset: -1,
             timestamp_ms: None,
             key: Some(to.as_bytes().to_vec()),
-            value: Some(bytes.to_vec()),
+            value: Some(serde_json::to_vec(notice)?),
         };
         let letter = letter(record, MAIL_REFUSED, detail);
         let encoder = timeout(timeouts.registry, self.encoder()).await;

@@ -58,8 +58,7 @@ impl WebhookClient {
         })
     }
 
-    /// Sends `notice` to `endpoint`, which is that of `to`. The returned message is the notice as JSON, because the
-    /// requests can contain secrets.
+    /// Sends `notice` to `endpoint`, which is that of `to`.
     pub(super) async fn send(
         &self,
         to: &ContactPoint,
@@ -72,7 +71,6 @@ impl WebhookClient {
         };
         Attempt {
             answer: self.send_all(to, endpoint, bodies).await,
-            message: serde_json::to_vec(notice).unwrap_or_default(),
             title: format!("{} objects", notice.covers.len()),
         }
     }

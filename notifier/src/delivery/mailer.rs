@@ -144,12 +144,10 @@ impl Mailer {
             Ok(mail) => Attempt {
                 answer: self.attempt(to, &mail.bytes).await,
                 title: format!("{} {}", mail.subject, mail.message_id),
-                message: mail.bytes,
             },
             Err(error) => Attempt {
                 answer: SendResult::failed(Delivery::Refused, format!("{error:#}")),
                 title: "a mail that cannot be written".to_owned(),
-                message: Vec::new(),
             },
         }
     }

@@ -72,8 +72,6 @@ impl fmt::Display for SendResult {
 pub(crate) struct Attempt {
     /// The answer of the server.
     pub answer: SendResult,
-    /// The message, for a dead letter.
-    pub message: Vec<u8>,
     /// Title of the message, for logs.
     pub title: String,
 }
@@ -138,17 +136,6 @@ impl Dispatcher {
         match &to.receiver {
             Receiver::Mail(mailbox) => self.mails.send(mailbox, notice).await,
             Receiver::Http(endpoint) => self.http.send(to, endpoint, notice).await,
-        }
-    }
-
-    /// Sends the bytes of an earlier mail, or the bodies of earlier requests.
-    pub(crate) async fn send_again(&self, to: &ContactPoint, message: &[u8]) -> SendResult {
-        match &to.receiver {
-            Receiver::Mail(mailbox) => self.mails.attempt(mailbox, message).await,
-            Receiver::Http(endpoint) => {
-                let bodies = templates::values(message);
-                self.http.send_all(to, endpoint, bodies).await
-            }
         }
     }
 

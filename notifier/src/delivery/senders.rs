@@ -166,9 +166,9 @@ impl SendContext {
                 counter!(metrics::MAILS_SENT, self.health.labels()).increment(1);
                 self.health.set_refusal(to, None);
             }
-            Delivery::Refused => return self.give_up(to, attempt).await,
+            Delivery::Refused => return self.give_up(to, notice, attempt).await,
             Delivery::Rejected if notice.needs_dead_letter => {
-                return self.give_up(to, attempt).await;
+                return self.give_up(to, notice, attempt).await;
             }
             Delivery::Retry | Delivery::Rejected | Delivery::Unknown => {
                 let is_unknown = answer.delivery == Delivery::Unknown;
@@ -181,7 +181,7 @@ impl SendContext {
     }
 
     /// Writes a refused message to the dead letters. If that is not possible, the message must be sent again.
-    async fn give_up(&self, to: &ContactPoint, attempt: Attempt) -> SendResult {
+    async fn give_up(&self, to: &ContactPoint, notice: &Notice, attempt: Attempt) -> SendResult {
         let mut answer = attempt.answer;
         let title = attempt.title;
         let what = match answer.delivery {
@@ -195,7 +195,7 @@ impl SendContext {
         self.health.set_refusal(to, Some(&answer.detail));
         let letters = &self.dead_letters;
         let detail = format!("{to}: {answer}: {title}");
-        let writing = letters.write_message(&to.address, &attempt.message, &detail, self.timeouts);
+        let writing = letters.write_message(&to.address, notice, &detail, self.timeouts);
         match writing.await {
             Ok(()) => self.health.set_ok(Component::DEAD_LETTERS),
             Err(error) => {

@@ -96,7 +96,7 @@ pub(crate) fn requests(config: &Config, template: &str, notice: &Notice) -> Resu
 }
 
 /// The JSON values in `text`. There must be at least one.
-pub(super) fn values(text: &[u8]) -> Result<Vec<Value>> {
+fn values(text: &[u8]) -> Result<Vec<Value>> {
     let values = serde_json::Deserializer::from_slice(text).into_iter();
     let values = Result::<Vec<Value>, _>::from_iter(values);
     let values = values.context("the result is not JSON; write texts as {{ subject | tojson }}")?;

@@ -203,7 +203,7 @@ impl TemplateData {
             groups,
             others_open: notice.others_open,
             related: related.collect(),
-            api_url: config.api_url.clone(),
+            api_url: config.page_url(),
             receiver: notice.receiver.clone(),
         }
     }
@@ -469,13 +469,13 @@ impl ObjectData {
 
 /// The page about `item`; `None` without `--api-url`.
 pub(super) fn link(config: &Config, item: &NoticeItem) -> Option<String> {
-    let base = config.api_url.as_ref()?;
+    let base = config.page_url()?;
     let agents = format!("{}/#/agents", base.trim_end_matches('/'));
     Some(match &item.subject {
         Subject::Warning(warning) if warning.cause.kind.is_about_agent() => agents,
         Subject::Agent(_) => agents,
-        Subject::Outage(_) | Subject::Warning(_) => base.clone(),
-        Subject::Object => page_of(base, &item.state.object_id),
+        Subject::Outage(_) | Subject::Warning(_) => base,
+        Subject::Object => page_of(&base, &item.state.object_id),
     })
 }
 

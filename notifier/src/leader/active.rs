@@ -186,12 +186,11 @@ impl<'a> ActiveNotifier<'a> {
         }
     }
 
-    /// The watchdog probes only `--service-url`, and has no checkpoint with `--outage-after 0s`.
+    /// The watchdog has no checkpoint with `--outage-after 0s`.
     fn reports_too_few_agents(&self) -> bool {
         let config = &self.parts.config;
         let checkpoint = self.parts.checkpoints.current(&config.application_id);
-        config.service_url.is_some()
-            && checkpoint.is_some_and(|one| one.reports_too_few_agents(&config.application_id))
+        checkpoint.is_some_and(|one| one.reports_too_few_agents(&config.application_id))
     }
 
     /// Tells the policy what the servers have answered, and what the other applications of this process have sent.

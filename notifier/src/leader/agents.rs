@@ -17,8 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Polls until the receiver is dropped. The receiver gets each answer. If the address of the service is not configured,
-/// it never gets one.
+/// Polls until the receiver is dropped. The receiver gets each answer.
 pub(super) fn poll(config: &Config, access: &Access) -> watch::Receiver<AgentList> {
     let (answers, receiver) = watch::channel(AgentList::default());
     let config = config.clone();
@@ -47,9 +46,7 @@ async fn until_error(
     answers: &watch::Sender<AgentList>,
     has_warned: &mut bool,
 ) -> anyhow::Result<()> {
-    let Some(client) = ServiceClient::new(config, access)? else {
-        return Ok(());
-    };
+    let client = ServiceClient::new(config, access)?;
     while !answers.is_closed() {
         let asking = client.get("/v1/agents?expected=true", None);
         answers.send_replace(timeout(REQUEST_TIMEOUT, asking).await??);

@@ -3,7 +3,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use common::{http::access::Access, now_ms, schema::ObjectState};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use reqwest::StatusCode;
@@ -100,20 +100,13 @@ impl<'a> Comparison<'a> {
         let Some(request) = policy.comparison_request(now_ms()) else {
             return;
         };
-        // `--api-url` is not enough: a proxy there could answer from its cache.
-        if self.config.service_url.is_none() {
-            policy.compared(ComparisonAnswer::Unsupported, now_ms());
-            return;
-        }
         let config = self.config.clone();
         let access = self.access.clone();
         let client = self.client.take();
         self.request.spawn(async move {
             let client = match client {
                 Some(client) => client,
-                None => {
-                    ServiceClient::new(&config, &access)?.context("the service has no address")?
-                }
+                None => ServiceClient::new(&config, &access)?,
             };
             let answer = timeout(REQUEST_TIMEOUT, ask(&client, request)).await??;
             Ok((answer, client))
@@ -126,11 +119,17 @@ fn answer_of(error: &anyhow::Error) -> ComparisonAnswer {
         Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND) => {
             ComparisonAnswer::Unsupported
         }
+        // A proxy has responded with its login page.
+        _ if error.root_cause().is::<serde_json::Error>() => ComparisonAnswer::Unsupported,
         _ => ComparisonAnswer::Failed,
     }
 }
 
-async fn ask(client: &ServiceClient, request: ComparisonRequest) -> Result<ComparisonAnswer> {
+/// Makes the requests for `request`. There is no timeout.
+pub(crate) async fn ask(
+    client: &ServiceClient,
+    request: ComparisonRequest,
+) -> Result<ComparisonAnswer> {
     if let Some(refusal) = unless_current(client).await? {
         return Ok(refusal);
     }
@@ -148,8 +147,7 @@ async fn ask(client: &ServiceClient, request: ComparisonRequest) -> Result<Compa
 
 /// `None` if all partitions of the service have the present state.
 async fn unless_current(client: &ServiceClient) -> Result<Option<ComparisonAnswer>> {
-    let list = client.get("/v1/agents?expected=true", None).await;
-    let list: Value = list.map_err(reqwest::Error::without_url)?;
+    let list: Value = client.get("/v1/agents?expected=true", None).await?;
     Ok(match list.get("behind_ms").map(Value::as_i64) {
         None => Some(ComparisonAnswer::Unsupported),
         Some(Some(..=MAX_LAG_MS)) if list["partial"] != true => None,
@@ -161,8 +159,7 @@ async fn alarms(client: &ServiceClient) -> Result<HashMap<String, ListedAlarm>> 
     let mut alarms = HashMap::new();
     let mut after = None::<String>;
     loop {
-        let page = client.get("/v1/alarms", after.as_deref()).await;
-        let page: VersionsPage = page.map_err(reqwest::Error::without_url)?;
+        let page: VersionsPage = client.get("/v1/alarms", after.as_deref()).await?;
         ensure!(!page.partial, "the list is partial");
         for AlarmVersion {
             object_id,
@@ -191,7 +188,7 @@ pub(super) async fn state(
         Ok(state) => Some(state).filter(|state| state.object_id == id),
         Err(error) => match error.status() {
             Some(StatusCode::NOT_FOUND | StatusCode::BAD_REQUEST) => None,
-            _ => return Err(error.without_url().into()),
+            _ => return Err(error.into()),
         },
     };
     Ok((id, state))

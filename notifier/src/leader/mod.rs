@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 mod active;
 mod agents;
 pub(crate) mod checkpoints;
-mod comparison;
+pub(crate) mod comparison;
 mod cuts;
 mod election;
 mod feed;

@@ -87,9 +87,7 @@ impl<'a> LiveRates<'a> {
     async fn ask(&self) -> Result<HashMap<String, AlarmRate>> {
         let mut alarms = HashMap::new();
         let mut after = None::<String>;
-        let Some(client) = ServiceClient::new(self.config, self.access)? else {
-            return Ok(alarms);
-        };
+        let client = ServiceClient::new(self.config, self.access)?;
         loop {
             let page: AlarmsPage = client
                 .get("/v1/alarms?partial=true", after.as_deref())

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use common::http::access::Access;
 use futures_util::future::join_all;
 use serde::Deserialize;
@@ -109,22 +109,21 @@ impl OtherService<'_> {
 
     async fn ask(&mut self, access: &Access) -> Result<Vec<RelatedIncident>> {
         let config = self.config;
-        if self.client.is_none() {
-            self.client = ServiceClient::new(config, access)?;
-        }
-        let client = self.client.as_ref().context("its service has no address")?;
+        let client = match &mut self.client {
+            Some(client) => &*client,
+            none => none.insert(ServiceClient::new(config, access)?),
+        };
         let answer = timeout(
             REQUEST_TIMEOUT,
             client.get("/v1/incidents?status=open", None),
         )
         .await?;
-        let page: IncidentsPage = answer.map_err(reqwest::Error::without_url)?;
+        let page: IncidentsPage = answer?;
         let related = page.incidents.into_iter().map(|open| RelatedIncident {
             application_id: config.application_id.clone(),
             url: config
-                .api_url
-                .as_ref()
-                .map(|base| page_of(base, &open.object_id)),
+                .page_url()
+                .map(|base| page_of(&base, &open.object_id)),
             object_id: open.object_id,
             verdict: open.verdict,
         });

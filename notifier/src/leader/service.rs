@@ -2,11 +2,25 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use common::{http::access::Access, process::config::secret::Secret};
+use reqwest::{RequestBuilder, StatusCode, header::CACHE_CONTROL, redirect::Policy};
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use crate::config::Config;
+
+/// Maximum number of redirects that a request follows.
+const MAX_REDIRECTS: usize = 5;
+
+/// Why a request of a probe has not got the response of a working state service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ServiceFailure {
+    /// There is no response, or its status is 5xx.
+    Unavailable(String),
+    /// The service or a proxy has rejected the request, or has responded with something else, such as a login page.
+    Rejected(StatusCode),
+}
 
 /// A client with the certificate authorities and the token that the access file had when it was created.
 pub(crate) struct ServiceClient {
@@ -19,22 +33,19 @@ pub(crate) struct ServiceClient {
 }
 
 impl ServiceClient {
-    /// `None` if the settings have no address of the service.
-    pub(crate) fn new(config: &Config, access: &Access) -> Result<Option<Self>> {
-        let Some(base) = config.service_url.as_ref().or(config.api_url.as_ref()) else {
-            return Ok(None);
-        };
+    pub(crate) fn new(config: &Config, access: &Access) -> Result<Self> {
+        let base = config.service_address()?;
         let own = reqwest::Certificate::from_pem_bundle(&access.ca().unwrap_or_default())?;
         let client = reqwest::Client::builder().tls_certs_merge(own).no_proxy();
-        Ok(Some(Self {
-            client: client.build()?,
+        Ok(Self {
+            client: client.redirect(redirects_within_host()).build()?,
             base: base.trim_end_matches('/').to_owned(),
             // The token of the instances allows everything. So it is sent only to `--service-url`, and never to
             // `--api-url`, which may be a proxy.
             token: config.service_url.as_ref().and(access.instance_token()),
             application_id: config.application_id.clone(),
             is_confirmed: false.into(),
-        }))
+        })
     }
 
     /// Like [`Self::check_application`], but asks only until the service has named the right one.
@@ -47,7 +58,7 @@ impl ServiceClient {
 
     /// Fails if the service says that it runs another application. The caller must set a timeout.
     pub(crate) async fn check_application(&self) -> Result<()> {
-        if let Ok(cluster) = self.get::<serde_json::Value>("/v1/cluster", None).await
+        if let Ok(cluster) = self.get::<Value>("/v1/cluster", None).await
             && let Some(found) = cluster["application_id"].as_str()
         {
             let wanted = &self.application_id;
@@ -60,36 +71,84 @@ impl ServiceClient {
         Ok(())
     }
 
-    /// Fails with the reason that `/readyz` gives. The caller must set a timeout.
-    pub(crate) async fn check_ready(&self) -> Result<()> {
-        let answer = self
-            .client
-            .get(format!("{}/readyz", self.base))
-            .send()
-            .await;
-        let answer = answer.map_err(reqwest::Error::without_url)?;
-        let status = answer.status();
-        if status.is_success() {
-            return Ok(());
-        }
-        let problem: serde_json::Value = answer.json().await.unwrap_or_default();
-        match problem["detail"].as_str() {
-            Some(why) => bail!("{why}"),
-            None => bail!("/readyz answers {status}"),
+    /// The response of `GET /v1/agents`. The caller must set a timeout.
+    pub(crate) async fn list_agents(&self) -> Result<Value, ServiceFailure> {
+        let body = body_of(self.request_with_token("/v1/agents?expected=true")).await?;
+        match serde_json::from_str::<Value>(&body) {
+            Ok(list) if list["agents"].is_array() => Ok(list),
+            _ => Err(ServiceFailure::Rejected(StatusCode::OK)),
         }
     }
 
-    /// Reads `path`, which may have a query. `after` is the cursor of a page. There is no timeout.
+    /// Succeeds only if a state service says that it is ready. The caller must set a timeout.
+    pub(crate) async fn check_ready(&self) -> Result<(), ServiceFailure> {
+        match body_of(self.request("/readyz")).await?.trim() {
+            "ready" => Ok(()),
+            _ => Err(ServiceFailure::Rejected(StatusCode::OK)),
+        }
+    }
+
+    /// Reads `path`, which may have a query. `after` is the cursor of a page. There is no timeout. Errors do not have the
+    /// URL, which can have a password.
     pub(crate) async fn get<T: DeserializeOwned>(
         &self,
         path: &str,
         after: Option<&str>,
     ) -> reqwest::Result<T> {
-        let url = format!("{}{path}", self.base);
-        let mut request = self.client.get(url).query(&[("after", after)]);
-        if let Some(token) = &self.token {
-            request = request.bearer_auth(token.expose());
-        }
-        request.send().await?.error_for_status()?.json().await
+        let request = self.request_with_token(path).query(&[("after", after)]);
+        let reading = async { request.send().await?.error_for_status()?.json().await };
+        reading.await.map_err(reqwest::Error::without_url)
     }
+
+    fn request(&self, path: &str) -> RequestBuilder {
+        // A proxy in front of the service must not respond from its cache.
+        let request = self.client.get(format!("{}{path}", self.base));
+        request.header(CACHE_CONTROL, "no-cache")
+    }
+
+    fn request_with_token(&self, path: &str) -> RequestBuilder {
+        match &self.token {
+            Some(token) => self.request(path).bearer_auth(token.expose()),
+            None => self.request(path),
+        }
+    }
+}
+
+/// Follows a redirect such as that from HTTP to HTTPS. One to another host usually leads to a login, and whether that host
+/// responds says nothing about the service.
+fn redirects_within_host() -> Policy {
+    Policy::custom(|attempt| {
+        let mut previous = attempt.previous().iter();
+        let is_same_host = previous.all(|url| url.host() == attempt.url().host());
+        if is_same_host && attempt.previous().len() <= MAX_REDIRECTS {
+            attempt.follow()
+        } else {
+            attempt.stop()
+        }
+    })
+}
+
+/// Sends `request`, and returns the body if the status is 2xx.
+async fn body_of(request: RequestBuilder) -> Result<String, ServiceFailure> {
+    let response = request.send().await.map_err(unavailable)?;
+    let status = response.status();
+    let body = response.text().await.map_err(unavailable)?;
+    if status.is_success() {
+        return Ok(body);
+    }
+    if !status.is_server_error() {
+        return Err(ServiceFailure::Rejected(status));
+    }
+    let problem: Value = serde_json::from_str(&body).unwrap_or_default();
+    Err(ServiceFailure::Unavailable(
+        match problem["detail"].as_str() {
+            Some(why) => why.to_owned(),
+            None => format!("HTTP status {status}"),
+        },
+    ))
+}
+
+fn unavailable(error: reqwest::Error) -> ServiceFailure {
+    let error = anyhow::Error::new(error.without_url());
+    ServiceFailure::Unavailable(error.root_cause().to_string())
 }

@@ -41,8 +41,12 @@ impl Fixture {
         brokers.create_topic("a.notifier", 1, 1).unwrap();
         let mail_server = TestServer::start(&[]).await;
         let bootstrap = brokers.bootstrap_servers();
+        // A service without a list of alarms, so that no message waits for a comparison.
+        let service_url = crate::tests::serve(axum::Router::new()).await;
         let args = [
             "notifier",
+            "--service-url",
+            &service_url,
             "--to=a@example.com",
             "--application-id=a",
             "--group-wait=0s",

@@ -94,12 +94,9 @@ impl<'a> LiveVotes<'a> {
     }
 
     async fn ask(&mut self, ids: Vec<String>) -> Result<()> {
-        // `--api-url` is not enough: a proxy there could respond from its cache.
-        if self.client.is_none() && self.config.service_url.is_some() {
-            self.client = ServiceClient::new(self.config, self.access)?;
-        }
-        let Some(client) = &self.client else {
-            return Ok(());
+        let client = match &mut self.client {
+            Some(client) => &*client,
+            none => none.insert(ServiceClient::new(self.config, self.access)?),
         };
         let objects = ids.into_iter().map(|id| object(client, id));
         self.batch.objects.extend(try_join_all(objects).await?);
@@ -127,8 +124,7 @@ fn may_be_outvoted(state: &ObjectState) -> bool {
 
 async fn most_frequent_kind(client: &ServiceClient, id: &str) -> Result<Option<String>> {
     let path = format!("/v1/alarms?search={}", path_segment(id));
-    let page = client.get::<Value>(&path, None).await;
-    let page = page.map_err(reqwest::Error::without_url)?;
+    let page: Value = client.get(&path, None).await?;
     let mut alarms = page["objects"].as_array().into_iter().flatten();
     let own = alarms.find(|alarm| alarm["object_id"] == id);
     Ok(own.and_then(|alarm| alarm["kind"].as_str().map(str::to_owned)))

@@ -41,6 +41,7 @@ mod reach;
 pub(crate) mod recipient;
 pub(crate) mod reconcile;
 pub(crate) mod related;
+pub(crate) mod resend;
 pub(crate) mod subject;
 pub(crate) mod warning;
 

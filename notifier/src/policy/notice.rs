@@ -33,6 +33,9 @@ const MAX_FIELD_BYTES: usize = 100_000;
 /// After this number of rejections, a notice to a webhook is written to the dead letters. Its open alarms are tried further.
 pub(super) const MAX_REJECTIONS: u32 = 6;
 
+/// The object of a test notice.
+const TEST_OBJECT: &str = "test-of-the-notifier";
+
 /// A message to one recipient, with its pending updates or reminders.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -397,7 +400,7 @@ impl Notice {
 
     /// A notice that tests the recipient `to`. It reports an incident that is already over, so that no pager rings.
     pub(crate) fn test(to: &str, routes: &Routes, now_ms: i64) -> Self {
-        let state = normal_state("test-of-the-notifier", "test", "TEST", now_ms);
+        let state = normal_state(TEST_OBJECT, "test", "TEST", now_ms);
         let timing = Timing::default();
         let known = NotificationLogEntry::default();
         let tracked = TrackedIncident::new(state, &timing, now_ms);
@@ -411,6 +414,11 @@ impl Notice {
             Some(contact) => notice.with_secrets_of(contact),
             None => notice,
         }
+    }
+
+    /// Was the notice made by [`Self::test`]?
+    pub(crate) fn is_test(&self) -> bool {
+        matches!(&self.items[..], [only] if only.state.object_id == TEST_OBJECT)
     }
 
     /// Replaces the votes of each object by its `present` ones.

@@ -49,7 +49,7 @@ pub(crate) enum ComparisonAnswer {
     States(Vec<(String, Option<ObjectState>)>),
     /// The service does not answer, or its answer is partial or behind.
     Failed,
-    /// The notifier has no address or login for the service, or the service has no such list.
+    /// The notifier has no login for the service, or the service has no such list.
     Unsupported,
 }
 

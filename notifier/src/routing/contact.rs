@@ -74,7 +74,9 @@ impl ContactPoint {
             (Receiver::Mail(_), _) => RecipientKind::Person,
             (Receiver::Http(HttpEndpoint::Alertmanager(_)), _) => RecipientKind::Alertmanager,
             (_, None) => RecipientKind::Webhook,
-            (_, Some(route)) if route.pager || service == Some(Service::PagerDuty) => {
+            (_, Some(route))
+                if route.pager == Some(true) || service == Some(Service::PagerDuty) =>
+            {
                 RecipientKind::Pager
             }
             (_, Some(_)) => RecipientKind::Chat,

@@ -58,6 +58,9 @@ impl FromStr for TransitionPattern {
         if to == NEW {
             return wrong("NEW can only be on the left");
         }
+        if from == to && from != ANY {
+            return wrong("the verdict does not change, so it never matches");
+        }
         let (from, to) = (from.to_owned(), to.to_owned());
         Ok(Self { from, to })
     }

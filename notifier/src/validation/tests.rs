@@ -54,6 +54,8 @@ fn links_in_mails_have_a_protocol() {
         ("https://a.example/b", Some("https://a.example/b")),
         ("ftp://a.example", None),
         ("http://", None),
+        ("https://a.example/?token=s3cret", None),
+        ("https://me:123/s3cret@a.example", None),
     ];
     for (text, expected) in cases {
         assert_eq!(api_url(text).ok().as_deref(), expected, "{text}");
@@ -95,53 +97,118 @@ fn a_display_name_may_have_a_comma() {
     assert_eq!(parsed(&["--config", &path]).len(), 2);
 }
 
-#[test]
-fn suspicious_settings_are_accepted_with_a_warning() {
+/// The errors of a notifier with these flags, or else its notes. `route` has the keys of a route, if there is one.
+fn findings(flags: &str, route: Option<&str>) -> Result<Vec<String>, Vec<String>> {
     let file = tempfile::NamedTempFile::new().unwrap();
-    let route = "name = 'a'\nrecipients = ['a@localhost']\ntime_zone = 'Lost/City'\nobjects = []";
-    std::fs::write(file.path(), format!("[[routes]]\n{route}")).unwrap();
-    let routes = format!("--routes={}", file.path().display());
-    let cases: [(&[&str], &[&str]); 9] = [
-        (&["--to=a@example.com"], &["from notifier@localhost"]),
-        (&["--to=a@example.com", "--from=b@example.com"], &[]),
+    let mut args = vec!["notifier".into()];
+    args.extend(flags.split_whitespace().map(Into::into));
+    if let Some(keys) = route {
+        let text = format!("[[routes]]\nname = 'r'\nrecipients = ['a@localhost']\n{keys}");
+        std::fs::write(&file, text).unwrap();
+        args.extend(["--routes".into(), file.path().into()]);
+    }
+    match try_parse::<NotifierSettings>(args) {
+        Ok(settings) => Ok(settings.notes()),
+        Err(ConfigError::Invalid(errors)) => Err(errors),
+        Err(ConfigError::Clap(error)) => panic!("{error}"),
+    }
+}
+
+/// Is there exactly one sentence, which contains `expected`? If that is empty, there must be none.
+fn says_only(sentences: &[String], expected: &str) -> bool {
+    match sentences {
+        [] => expected.is_empty(),
+        [only] => !expected.is_empty() && only.contains(expected) && !only.contains("s3cret"),
+        _ => false,
+    }
+}
+
+#[test]
+fn settings_that_would_lose_messages_are_errors() {
+    for (flags, expected) in [
+        ("--to=a@localhost", "--service-url http://"),
+        ("--to=a@localhost --service-url=a", ""),
+        ("--to=a@localhost --api-url=a", ""),
+        ("--to=a@localhost --applications=a=a", ""),
         (
-            &[
-                "--to=a@example.com",
-                "--smtp-user=b@example.com",
-                "--smtp-password=c",
-            ],
-            &[],
+            "--to=a@localhost --api-url=ftp://me:s3cret@a",
+            "write http://",
+        ),
+        ("--to=a@localhost --service-url=a?s3cret", "without ?"),
+        ("--api-url=a", "no recipients"),
+        ("--api-url=a --to=a@example.com", "--from alerts@"),
+        ("--api-url=a --to=a@example.com --from=b@example.com", ""),
+        (
+            "--api-url=a --to=a@example.com --smtp-user=b@example.com --smtp-password=c",
+            "",
         ),
         (
-            &[
-                "--to=a@example.com",
-                "--smtp-user=AKIA1",
-                "--smtp-password=c",
-            ],
-            &["set --from"],
+            "--api-url=a --to=a@example.com --smtp-user=AKIA1 --smtp-password=c",
+            "--from alerts@",
+        ),
+        ("--api-url=a --to=webhook+https://a.example", ""),
+        (
+            "--api-url=a --to=a@localhost --time-zone=Lost/Town",
+            "Lost/Town",
+        ),
+    ] {
+        let errors = findings(flags, None).err().unwrap_or_default();
+        assert!(says_only(&errors, expected), "{flags}: {errors:?}");
+    }
+}
+
+#[test]
+fn routes_that_would_lose_messages_are_errors() {
+    let two = "--applications=a=a,b=b";
+    for (flags, keys, expected) in [
+        ("--api-url=a", "", ""),
+        ("--api-url=a", "objects = ['shop']", "`outages = true`"),
+        ("--api-url=a", "after = '15m'", "`outages = true`"),
+        ("--api-url=a", "agents = false", "`outages = true`"),
+        ("--api-url=a", "outages = false", "`outages = true`"),
+        ("--api-url=a", "after = '15m'\noutages = true", ""),
+        ("--api-url=a --to=b@localhost", "after = '15m'", ""),
+        ("--api-url=a --outage-after=0s", "after = '15m'", ""),
+        ("--api-url=a", "time_zone = 'Lost/City'", "Lost/City"),
+        ("--api-url=a", "severity = 'page'", "applies only to"),
+        (two, "applications = ['a']", "alerting for b stopped"),
+        (two, "applications = ['a', 'b', 'bb']", "no \"bb\""),
+    ] {
+        let errors = findings(flags, Some(keys)).err().unwrap_or_default();
+        assert!(says_only(&errors, expected), "{flags} {keys}: {errors:?}");
+    }
+}
+
+#[test]
+fn one_run_names_the_address_the_sender_the_key_and_the_outages() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let route = "name = 'r'\nrecipients = ['a@example.com']\nafter = '5m'\nseverity = 'page'";
+    std::fs::write(&file, format!("[[routes]]\n{route}")).unwrap();
+    let errors = findings(&format!("--routes={}", file.path().display()), None).unwrap_err();
+    assert_eq!(errors.len(), 4, "{errors:#?}");
+}
+
+#[test]
+fn valid_settings_that_can_surprise_get_a_note() {
+    for (flags, expected) in [
+        ("--service-url=a --api-url=b", ""),
+        ("--api-url=b", "watches the state service at --api-url"),
+        ("--applications=a=a --api-url=b", ""),
+        (
+            "--service-url=a --api-url=me:s3cret@b",
+            "leave out the login",
         ),
         (
-            &["--to=a@localhost", "--smtp-url=smtp+starttls://a:465"],
-            &["needs smtps://"],
+            "--service-url=a --smtp-url=smtp+starttls://a:465",
+            "needs smtps://",
         ),
         (
-            &["--to=a@localhost", "--smtp-url=smtps://a:587"],
-            &["needs smtp+starttls://"],
+            "--service-url=a --smtp-url=smtps://a:587",
+            "needs smtp+starttls://",
         ),
-        (&["--to=root@localhost,webhook+https://a.example"], &[]),
-        (
-            &["--to=a@localhost", "--time-zone=Lost/Town"],
-            &["Lost/Town"],
-        ),
-        (&[&routes], &["route \"a\": objects is empty", "Lost/City"]),
-    ];
-    for (args, expected) in cases {
-        let args = ["notifier"].iter().chain(args).map(Into::into);
-        let config: Config = try_parse(args.collect()).unwrap();
-        let warnings = config.warnings(&config.routes().unwrap());
-        let is_right = warnings.iter().zip(expected).all(|(a, b)| a.contains(b));
-        assert!(is_right && warnings.len() == expected.len(), "{warnings:?}");
-        assert_eq!(config.zone(Some("Lost/City")), TimeZone::UTC);
+    ] {
+        let notes = findings(flags, Some("")).unwrap();
+        assert!(says_only(&notes, expected), "{flags}: {notes:?}");
     }
 }
 
@@ -190,20 +257,4 @@ fn wrong_applications_and_heartbeats_are_refused_without_their_urls() {
             "{said}"
         );
     }
-}
-
-#[test]
-fn a_misspelt_application_gets_a_warning() {
-    let text = "[[routes]]\nname = 'r'\nrecipients = ['a@localhost']\napplications = ['a', 'bb']";
-    let routes = Routes::new(routes::tests::parse(text).unwrap());
-    let expected = [
-        "route \"r\": this notifier has no application \"bb\"",
-        "no route reports outages of b: add `outages = true` to one",
-    ];
-    assert_eq!(
-        settings("--applications=a=a,b=b")
-            .unwrap()
-            .warnings(&routes),
-        expected
-    );
 }

@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 mod heartbeat;
 mod messages;
 mod probes;
+pub(crate) mod service;
 
 use heartbeat::Heartbeat;
 use messages::OutageMessages;
@@ -122,7 +123,9 @@ impl Watchdog {
 
     /// Probes everything once.
     async fn probe(&mut self) -> ProbeRound {
-        let applications = join_all(self.applications.iter_mut().map(ApplicationProber::probe));
+        let outages = self.detector.outages();
+        let probers = self.applications.iter_mut();
+        let applications = join_all(probers.map(|prober| prober.probe(&outages)));
         let probing = join(self.kafka.probe(), applications);
         let (kafka, mut applications) = while_awake(&mut self.detector, probing).await;
         if let Some(OutageMessages { policy, .. }) = &self.messages {
@@ -144,7 +147,10 @@ impl Watchdog {
             messages.any(|messages| messages.policy.cannot_warn(probe, now_ms))
                 && !self.detector.is_planned(&probe.id, now_ms)
         };
-        self.detector.allows_heartbeat(round, now_ms) && !round.applications.iter().any(cannot_warn)
+        let mut probers = self.applications.iter();
+        probers.all(|prober| prober.health.is_working(Component::SERVICE))
+            && self.detector.allows_heartbeat(round, now_ms)
+            && !round.applications.iter().any(cannot_warn)
     }
 
     /// Updates the outages, the warnings, their messages and the checkpoint. Returns the outages.

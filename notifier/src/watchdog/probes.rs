@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use common::{
     http::{
         access::Access,
@@ -13,25 +13,22 @@ use common::{
 use rdkafka::{ClientConfig, producer::Producer as _};
 use serde::Deserialize as _;
 use serde_json::Value;
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::task::spawn_blocking;
 
+use super::service::{ServiceProber, ServiceStatus};
 use crate::{
     config::{Config, millis},
-    health::Health,
-    leader::service::ServiceClient,
+    health::{Component, Health},
     policy::{
-        outage::{ApplicationProbe, OutageCause, ProbeFailure},
+        outage::{ApplicationProbe, Outage, OutageCause, ProbeFailure},
         warning::{Finding, WarningKind},
     },
     routing::routes::RoutesWatch,
 };
 
 const KAFKA_TIMEOUT: Duration = Duration::from_secs(5);
-const SERVICE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Up to this lag, the state service itself calls its state current.
 const NORMAL_LAG: Duration = Duration::from_secs(10);
-/// After a failed request, a client of this age is replaced, because the token or the certificates may have changed.
-const CLIENT_RENEWAL_AGE: Duration = Duration::from_secs(10);
 
 /// Asks the brokers for metadata. It has its own client, because those of the leader loops exist only after Kafka has answered.
 pub(super) struct KafkaProber {
@@ -80,13 +77,11 @@ impl KafkaProber {
 
 /// Probes the state service and the leader loop of one application.
 pub(super) struct ApplicationProber {
-    config: Config,
-    access: Access,
+    application_id: String,
+    service: ServiceProber,
     pub(super) health: Health,
     routes: RoutesWatch,
     max_lag_ms: i64,
-    /// With the time of its creation.
-    client: Option<(ServiceClient, Instant)>,
 }
 
 impl ApplicationProber {
@@ -99,41 +94,49 @@ impl ApplicationProber {
         max_lag: Duration,
     ) -> Self {
         Self {
-            config: config.clone(),
-            access: access.clone(),
+            application_id: config.application_id.clone(),
+            service: ServiceProber::new(config, access),
             health: health.clone(),
             routes: routes.clone(),
             max_lag_ms: millis(max_lag.max(NORMAL_LAG)),
-            client: None,
         }
     }
 
-    pub(super) async fn probe(&mut self) -> ApplicationProbe {
-        let answer = timeout(SERVICE_TIMEOUT, self.ask())
-            .await
-            .context("no answer");
+    /// `outages` are the latest ones of all applications.
+    pub(super) async fn probe(&mut self, outages: &[Outage]) -> ApplicationProbe {
+        let status = self.service.probe().await;
+        match &status {
+            ServiceStatus::Unchecked(why) => self.health.set_failed(Component::SERVICE, why),
+            _ => self.health.set_ok(Component::SERVICE),
+        }
         let mut findings = Vec::new();
-        let (of_service, alerting) = match answer.flatten() {
-            Ok(list) => {
+        let mut alerting = None;
+        let of_service = match status {
+            ServiceStatus::Listed(list) => {
                 // Earlier releases lack the field.
-                let alerting = AlertingStatus::deserialize(&list["alerting"]).ok();
+                alerting = AlertingStatus::deserialize(&list["alerting"]).ok();
                 let problems = alerting.as_ref().map_or(&[][..], |status| &status.problems);
                 findings = findings_of(&list, problems);
-                (blocking_problem(&list, problems, self.max_lag_ms), alerting)
+                blocking_problem(&list, problems, self.max_lag_ms)
             }
-            Err(error) => {
-                // Only the outer errors have the URL, which can have a password.
-                let detail = format!("state service: {}", error.root_cause());
-                (
-                    Some(ProbeFailure::new(OutageCause::ServiceUnavailable, detail)),
-                    None,
-                )
+            ServiceStatus::Ready => None,
+            ServiceStatus::PartlyChecked(why) => {
+                findings.push(unchecked("partly-checked", why));
+                None
             }
+            ServiceStatus::Unchecked(why) => {
+                findings.push(unchecked("unchecked", why));
+                open_failure_of_service(outages, &self.application_id)
+            }
+            ServiceStatus::Down(why) => Some(ProbeFailure::new(
+                OutageCause::ServiceUnavailable,
+                format!("state service: {why}"),
+            )),
         };
         let failure = of_service.or_else(|| self.own_failure());
         findings.extend(self.health.failing_channels());
         ApplicationProbe {
-            id: self.config.application_id.clone(),
+            id: self.application_id.clone(),
             result: failure.map_or(Ok(()), Err),
             disk: alerting.as_ref().map(disk_space),
             is_standby: self.health.is_standby(),
@@ -152,38 +155,33 @@ impl ApplicationProber {
         let routes = || {
             self.routes
                 .borrow()
-                .of_applications(&[&self.config.application_id])
+                .of_applications(&[&self.application_id])
         };
         self.health
             .delivery_problem(routes)
             .map(ProbeFailure::undelivered)
     }
+}
 
-    /// Returns the answer of `GET /v1/agents`, or null if there is none to be had. Fails if the service is unavailable.
-    async fn ask(&mut self) -> Result<Value> {
-        // `--api-url` is not probed: it is for people, and the notifier may never be able to reach it.
-        if self.client.is_none() && self.config.service_url.is_some() {
-            let client = ServiceClient::new(&self.config, &self.access)?;
-            self.client = client.map(|client| (client, Instant::now()));
-        }
-        let Some((client, _)) = &self.client else {
-            return Ok(Value::Null);
-        };
-        // This answer covers all instances, while `/readyz` covers only one.
-        let error = match client.get("/v1/agents?expected=true", None).await {
-            Ok(list) => return client.check_application_once().await.map(|()| list),
-            Err(error) => error.without_url(),
-        };
-        let ready = client.check_ready().await;
-        self.client
-            .take_if(|(_, created)| created.elapsed() > CLIENT_RENEWAL_AGE);
-        ready?;
-        match error.status() {
-            // The service has no such route, or the notifier has no login. Alarms get through nevertheless.
-            Some(status) if status.is_client_error() => Ok(Value::Null),
-            _ => Err(error.into()),
-        }
+/// The finding that the notifier cannot check all that it should.
+fn unchecked(about: &str, detail: String) -> Finding {
+    Finding {
+        kind: WarningKind::Other,
+        about: about.to_owned(),
+        detail,
+        at_ms: None,
     }
+}
+
+/// The failure of an open outage of the application's service. That outage must not end while the service cannot be checked.
+fn open_failure_of_service(outages: &[Outage], application_id: &str) -> Option<ProbeFailure> {
+    let mut open = outages.iter().filter(|outage| outage.is_open());
+    let own = open.find(|outage| outage.scope.application_id() == Some(application_id))?;
+    let is_of_service = matches!(
+        own.failure.cause,
+        OutageCause::ServiceUnavailable | OutageCause::PartitionStuck { .. }
+    );
+    is_of_service.then(|| own.failure.clone())
 }
 
 fn disk_space(status: &AlertingStatus) -> Result<(), ProbeFailure> {

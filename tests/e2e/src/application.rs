@@ -5,9 +5,11 @@ use std::{env, fs, thread};
 
 use anyhow::{Context as _, Result};
 use common::kafka::topics::TopicNames;
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use test_servers::Servers;
 use test_servers::process::tail;
+use tokio::task::JoinSet;
 use uuid::Uuid;
 
 use crate::flags::{Pairs, command_line};
@@ -24,6 +26,8 @@ pub struct Application {
     bootstrap: String,
     registry_url: String,
     folder: TempDir,
+    /// The servers of [`Self::stub_service`].
+    stubs: Mutex<JoinSet<()>>,
 }
 
 impl Application {
@@ -50,6 +54,7 @@ impl Application {
             bootstrap: bootstrap.to_owned(),
             registry_url: registry_url.to_owned(),
             folder,
+            stubs: Mutex::default(),
         };
         if env::var("KEEP").is_ok_and(|keep| keep == "1") {
             application.keep();
@@ -170,7 +175,8 @@ impl Application {
 
     /// Starts a notifier that sends mails to the server at `smtp_url`. `routes` is the content of its routes file. It
     /// sends mails without the usual delay, unless `flags` set one. With an empty `keep-firing-for`, the state service
-    /// decides when an incident is over.
+    /// decides when an incident is over. Unless `flags` have the address of a state service, the notifier watches a
+    /// [stub](Self::stub_service).
     ///
     /// # Errors
     /// The program cannot be built or started.
@@ -207,10 +213,33 @@ impl Application {
             ("group-wait", "0s"),
             ("group-interval", "0s"),
             ("keep-firing-for", "0s"),
+            ("from", "alerts@example.com"),
         ]);
+        let addresses = ["service-url", "api-url", "applications"];
+        let stub_url;
+        if !flags.iter().any(|(name, _)| addresses.contains(name)) {
+            stub_url = self.stub_service()?;
+            defaults.push(("service-url", &stub_url));
+        }
         let mut arguments = command_line(&defaults, flags);
         arguments.retain(|argument| argument != "--keep-firing-for=");
         Service::start(self.plan(name, program, arguments))
+    }
+
+    /// Starts a server that responds like a ready service without an API, and returns its URL. A notifier must watch a
+    /// service. With this one, it takes all its news from the states topic, and a test can stop its real services without
+    /// causing an outage message.
+    ///
+    /// # Errors
+    /// There is no free port.
+    pub fn stub_service(&self) -> Result<String> {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+        listener.set_nonblocking(true)?;
+        let url = format!("http://{}", listener.local_addr()?);
+        let router = axum::Router::new().route("/readyz", axum::routing::get(async || "ready\n"));
+        let server = axum::serve(tokio::net::TcpListener::from_std(listener)?, router);
+        self.stubs.lock().spawn(async { drop(server.await) });
+        Ok(url)
     }
 
     /// Starts `agent-sim` with these arguments, such as `["simulate", "--agents", "5"]`. `name` becomes the name of its

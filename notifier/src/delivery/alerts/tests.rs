@@ -87,3 +87,15 @@ fn an_alert_about_an_agent_has_no_votes() {
     assert!(said["agents"].is_null());
     assert_eq!(alert["generatorURL"], "https://states.example.com/#/agents");
 }
+
+#[test]
+fn a_test_does_not_resolve_the_group_of_the_incidents() {
+    use crate::routing::routes::Routes;
+    let hook = HttpEndpoint::Webhook("https://a.example".parse().unwrap());
+    let test = encode(&config(), &hook, &Notice::test("", &Routes::default(), 0));
+    assert_eq!(test["status"], "resolved");
+    assert_ne!(
+        test["groupKey"],
+        encode(&config(), &hook, &storm())["groupKey"]
+    );
+}

@@ -4,8 +4,10 @@ use itertools::Itertools as _;
 
 use super::*;
 use crate::{
+    delivery::alerts,
     delivery::mail::tests::{agent_notice, config, large_storm, notice, state, storm},
     policy::notice::AlertIdentity,
+    routing::HttpEndpoint,
 };
 
 const NAMES: [&str; 5] = ["slack", "mattermost", "teams", "pagerduty", "ntfy"];
@@ -42,7 +44,11 @@ fn requests_are_as_checked_in() {
 fn templates_are_tried_at_the_start() {
     let hook = "webhook+https://chat.example.com/s3cret";
     for name in NAMES {
-        assert_eq!(errors(&format!("{hook}#receiver=a"), name, ""), "");
+        let receiver = match name {
+            "pagerduty" | "ntfy" => "#receiver=a",
+            _ => "",
+        };
+        assert_eq!(errors(&format!("{hook}{receiver}"), name, ""), "");
     }
     assert_eq!(
         errors(hook, "own.j2", r#"{"a": {{ subject | tojson }}}"#),
@@ -59,6 +65,12 @@ fn templates_are_tried_at_the_start() {
         (hook, "own.j2", "{{ single.name | tojson }}", "undefined"),
         (hook, "own.j2", r#"{"a": "{{ subject }}"}"#, "tojson"),
         (hook, "own.j2", &"1 ".repeat(60_000), "more than"),
+        (
+            hook,
+            "own.j2",
+            "{%- autoescape true %}{% include 'chat.txt' %}{% endautoescape %}",
+            "text | escape",
+        ),
         ("a@example.com", "slack", "", "webhook"),
     ] {
         let why = errors(to, template, own);
@@ -157,4 +169,36 @@ fn each_alert_of_a_pager_has_its_own_key() {
         "trigger" "5bdb003e-83e0-5b18-9a0b-be512baaa098"
     "#]]
     .assert_eq(&events.concat());
+}
+
+#[test]
+fn a_webhook_can_escape_an_included_text_for_html() {
+    let mut state = state();
+    state.evidence.as_mut().unwrap().kind = Some("<img>".to_owned());
+    let template = "{% set text %}{% include 'chat.txt' %}{% endset %}\
+        {% set html %}<p>{{ text | escape }}</p>{% endset %}{{ html | tojson }}";
+    let html = requests(&config(), template, &notice(vec![state])).unwrap()[0].to_string();
+    assert!(
+        html.contains("<p>") && html.contains("&lt;img&gt;"),
+        "{html}"
+    );
+}
+
+#[test]
+fn no_message_has_the_login_of_the_api_url() {
+    let config = Config {
+        api_url: Some("https://me:s3cret@states.example.com".to_owned()),
+        ..config()
+    };
+    let hook = HttpEndpoint::Webhook("https://a.example".parse().unwrap());
+    for notice in [notice(vec![state()]), storm(), agent_notice(Vec::new())] {
+        let variables = serde_json::to_value(TemplateData::of(&config, &notice)).unwrap();
+        for sent in [variables, alerts::encode(&config, &hook, &notice)] {
+            let sent = sent.to_string();
+            assert!(
+                sent.contains("https://states.example.com/") && !sent.contains("s3cret"),
+                "{sent}"
+            );
+        }
+    }
 }

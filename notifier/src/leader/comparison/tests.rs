@@ -2,7 +2,10 @@ use axum::{Json, Router, http::Uri};
 use serde_json::json;
 
 use super::*;
-use crate::delivery::mail::tests::{config, state};
+use crate::{
+    delivery::mail::tests::{config, state},
+    tests::serve,
+};
 
 /// Asks a service that lists `agents`, and gives this answer for its second page of alarms and for the object `a/b`.
 async fn asked(
@@ -32,7 +35,7 @@ async fn asked(
         },
         &Access::open(),
     );
-    let answer = ask(&client.unwrap().unwrap(), request).await;
+    let answer = ask(&client.unwrap(), request).await;
     answer.unwrap_or_else(|error| answer_of(&error))
 }
 
@@ -95,8 +98,20 @@ async fn another_application_at_the_same_address_is_not_compared() {
         ..config()
     };
     let client = ServiceClient::new(&config, &Access::open());
-    let client = client.unwrap().unwrap();
+    let client = client.unwrap();
     assert!(ask(&client, ComparisonRequest::Alarms).await.is_ok());
     running.send_replace("other".to_owned());
     assert!(ask(&client, ComparisonRequest::Alarms).await.is_err());
+}
+
+#[tokio::test]
+async fn a_login_page_does_not_hold_messages_back() {
+    let url = serve(Router::new().fallback(async || "<html>Sign in")).await;
+    let config = Config {
+        api_url: Some(url),
+        ..config()
+    };
+    let client = ServiceClient::new(&config, &Access::open()).unwrap();
+    let error = ask(&client, ComparisonRequest::Alarms).await.unwrap_err();
+    assert_eq!(answer_of(&error), ComparisonAnswer::Unsupported);
 }

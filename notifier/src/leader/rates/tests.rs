@@ -81,8 +81,8 @@ async fn open_incidents_with_old_states_get_present_rates() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_notice_stays_as_it_is_without_an_answer() {
     let ((url, logins), mut config) = (service().await, config());
-    for path in [None, Some("old"), Some("hangs")] {
-        config.api_url = path.map(|path| format!("{url}{path}"));
+    for path in ["old", "hangs"] {
+        config.api_url = Some(format!("{url}{path}"));
         assert_eq!(
             completed(&config, &Access::open(), 60_000).items,
             storm().items

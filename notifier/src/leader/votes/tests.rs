@@ -25,7 +25,7 @@ fn agreed() -> State {
 }
 
 /// The text of the mail about [`published`], if the service has the `present` state at `/`, and hangs at `/hangs`.
-async fn mail(path: Option<&str>, present: State) -> String {
+async fn mail(path: &str, present: State) -> String {
     let respond = async move |uri: Uri| -> Response {
         let alarm = |id, kind| json!({"object_id": id, "kind": kind});
         match uri.to_string().as_str() {
@@ -43,7 +43,7 @@ async fn mail(path: Option<&str>, present: State) -> String {
     let address = listener.local_addr().unwrap();
     tokio::spawn(axum::serve(listener, Router::new().fallback(respond)).into_future());
     let config = Config {
-        service_url: path.map(|path| format!("http://{address}{path}")),
+        service_url: Some(format!("http://{address}{path}")),
         ..config()
     };
     let mut notice = notice(vec![published()]);
@@ -57,7 +57,7 @@ async fn mail(path: Option<&str>, present: State) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mail_has_the_present_votes_and_the_cause_that_most_give() {
-    let text = mail(Some(""), agreed()).await;
+    let text = mail("", agreed()).await;
     assert!(text.contains("3 of 3 say so\r\n"), "{text}");
     assert!(text.contains("certificate has expired"), "{text}");
     assert!(
@@ -77,11 +77,10 @@ async fn otherwise_it_says_when_the_votes_were_counted() {
         ..agreed()
     };
     for (path, present) in [
-        (None, agreed()),
-        (Some("/down"), agreed()),
-        (Some("/hangs"), agreed()),
-        (Some(""), ended),
-        (Some(""), earlier),
+        ("/down", agreed()),
+        ("/hangs", agreed()),
+        ("", ended),
+        ("", earlier),
     ] {
         let text = mail(path, present).await;
         assert!(

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, path::Path};
 
 use common::process::config::{parse_toml, toml_mistake};
-use common::schema::pattern::{ObjectPatterns, likely_mistake};
+use common::schema::pattern::ObjectPatterns;
 use serde::Deserialize;
 
 use super::{Route, by_address};
@@ -53,37 +53,11 @@ pub(crate) struct RouteSettings {
     #[serde(skip)]
     pub service: Option<Service>,
     /// `true` if the template writes events for a pager.
-    #[serde(default)]
-    pub pager: bool,
+    pub pager: Option<bool>,
     /// `false` if mails must not say that a program has sent them.
     pub auto_submitted: Option<bool>,
     /// `true` if all mails about an incident must have one subject.
     pub same_subject: Option<bool>,
-}
-
-impl RouteSettings {
-    /// Warnings about patterns that cannot match, or are unlikely to. The file is accepted nevertheless.
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        for (what, list) in [
-            ("objects", &self.objects),
-            ("transitions", &self.transitions),
-        ] {
-            if list.as_ref().is_some_and(Vec::is_empty)
-                && self.agents != Some(true)
-                && self.outages != Some(true)
-            {
-                warnings.push(format!(
-                    "{what} is empty, so nothing matches: remove the setting"
-                ));
-            }
-        }
-        for pattern in self.objects.iter().flatten() {
-            warnings
-                .extend(likely_mistake(pattern).map(|why| format!("objects: {pattern:?} {why}")));
-        }
-        warnings
-    }
 }
 
 /// Reads the routes in the file `path`.
@@ -109,6 +83,9 @@ pub(super) fn parse(text: &str, path: &Path) -> Result<Vec<Route>, Vec<String>> 
         errors.push("there is no [[routes]]".to_owned());
         return Err(errors);
     };
+    if raw.is_empty() {
+        errors.push("there is no [[routes]]".to_owned());
+    }
     let mut routes: Vec<Route> = Vec::new();
     for (value, number) in raw.into_iter().zip(1..) {
         match RouteSettings::deserialize(value) {
@@ -146,6 +123,9 @@ fn build(mut raw: RouteSettings, path: &Path, errors: &mut Vec<String>) -> Route
         }
     }
     let severity = raw.severity.take();
+    if severity.is_some() && raw.labels.contains_key("severity") {
+        wrong("severity", "labels has it too: remove one".to_owned());
+    }
     (raw.labels).extend(severity.map(|text| ("severity".to_owned(), text)));
     if let Err(why) = check_labels(&raw.labels) {
         wrong("labels", why);
@@ -165,7 +145,7 @@ fn build(mut raw: RouteSettings, path: &Path, errors: &mut Vec<String>) -> Route
         {
             wrong("template", "the route has no webhook".to_owned());
         }
-    } else if raw.pager {
+    } else if raw.pager == Some(true) {
         wrong("pager", "the route has no template".to_owned());
     }
     let objects = raw.objects.as_ref().map(|patterns| {

@@ -12,6 +12,7 @@ use super::{
 };
 
 pub(crate) mod file;
+mod unused_keys;
 
 use file::RouteSettings;
 

@@ -172,6 +172,7 @@ fn the_shipped_example_is_good() {
         ]
     );
     let concerned = Routes::new(routes);
+    assert_eq!(concerned.unused_keys(), [""; 0]);
     let count = |site| concerned.recipients_of(RouteTarget::Object(site)).len();
     assert_eq!(count("eu.shop.example.com"), 7);
     assert_eq!(count("blog.example.com"), 6);
@@ -300,31 +301,6 @@ fn labels_are_checked() {
         let errors = parse(&text).err().unwrap_or_default().concat();
         let is_right = expected.map_or(errors.is_empty(), |text| errors.contains(text));
         assert!(is_right, "{setting}: {errors}");
-    }
-}
-
-#[test]
-fn patterns_that_match_nothing_are_named() {
-    for (setting, expected) in [
-        ("objects = []", Some("objects is empty")),
-        ("transitions = []", Some("transitions is empty")),
-        ("objects = ['.*shop.*']", Some("regular expression")),
-        ("objects = ['www.*example.com']", Some("regular expression")),
-        ("objects = ['^(a|b).example$']", Some("regular expression")),
-        ("objects = ['.example.com']", Some("*.example.com")),
-        ("objects = ['']", Some("matches no site")),
-        ("objects = ['!a.example']", Some("does not exclude")),
-        ("objects = ['a.example, b.example']", Some("is one name")),
-        (
-            "objects = ['10.0.0.*', 'shop.*.com', '{a,b}.example', '*']",
-            None,
-        ),
-        ("", None),
-    ] {
-        let text = format!("[[routes]]\nname = 'a'\nrecipients = ['a@example.com']\n{setting}");
-        let warnings = parse(&text).unwrap()[0].settings.warnings().concat();
-        let is_right = expected.map_or(warnings.is_empty(), |text| warnings.contains(text));
-        assert!(is_right, "{setting}: {warnings}");
     }
 }
 

@@ -1,8 +1,44 @@
-use axum::{Json, Router, http::StatusCode, routing::get};
+use axum::{
+    Json, Router,
+    http::{StatusCode, header::LOCATION},
+    routing::get,
+};
 use serde_json::json;
 
 use super::*;
-use crate::{delivery::mail::tests::config, routing::routes::Routes};
+use crate::{
+    delivery::mail::tests::config, policy::outage::tests::outage, routing::routes::Routes,
+    tests::serve,
+};
+
+fn prober(service_url: Option<String>, api_url: &str) -> ApplicationProber {
+    let config = Config {
+        service_url,
+        api_url: Some(api_url.to_owned()),
+        ..config()
+    };
+    ApplicationProber::new(
+        &config,
+        &Health::default(),
+        &Access::open(),
+        &tokio::sync::watch::channel(Routes::default()).1,
+        Duration::from_secs(30),
+    )
+}
+
+/// A proxy that responds with the current status, a redirect to another host, and a page. With status 0, it passes requests
+/// on to a working service.
+async fn proxy(status: u16) -> (String, tokio::sync::watch::Sender<u16>) {
+    let (switch, status) = tokio::sync::watch::channel(status);
+    let respond = async move || {
+        let login = [(LOCATION, "http://localhost:0/login")];
+        match StatusCode::from_u16(*status.borrow()) {
+            Ok(status) => (status, login, "<html>Sign in"),
+            Err(_) => (StatusCode::OK, login, r#"{"agents": []}"#),
+        }
+    };
+    (serve(Router::new().fallback(respond)).await, switch)
+}
 
 #[tokio::test]
 async fn the_answers_of_a_service_say_whether_alarms_get_through() {
@@ -11,7 +47,7 @@ async fn the_answers_of_a_service_say_whether_alarms_get_through() {
         json!({"behind_ms": behind_ms, "alerting": {"problems": [problem]}})
     };
     // The answer to the list of agents, the status of `/readyz`, and the beginning of the failure.
-    for (status, list, ready, expected) in [
+    for (status, mut list, ready, expected) in [
         (
             200,
             json!({"behind_ms": 30_000, "partial": false}),
@@ -49,34 +85,23 @@ async fn the_answers_of_a_service_say_whether_alarms_get_through() {
         (503, json!({}), 503, "state service: no registry"),
         (503, json!({}), 200, "state service: HTTP status"),
     ] {
-        let answer = |status, body: Value| {
-            get(async move || (StatusCode::from_u16(status).unwrap(), Json(body)))
+        list["agents"] = json!([]);
+        let status = StatusCode::from_u16(status).unwrap();
+        let ready = match ready {
+            200 => (StatusCode::OK, "ready\n"),
+            _ => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                r#"{"detail": "no registry"}"#,
+            ),
         };
+        let body = Json(list.clone());
         let router = Router::new()
-            .route("/v1/agents", answer(status, list.clone()))
-            .route("/readyz", answer(ready, json!({"detail": "no registry"})));
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = Some(format!(
-            "http://me:secret@{}",
-            listener.local_addr().unwrap()
-        ));
-        tokio::spawn(axum::serve(listener, router).into_future());
-        for (service_url, expected) in [(url.clone(), expected), (None, "none")] {
-            let config = Config {
-                service_url,
-                api_url: url.clone(),
-                ..config()
-            };
-            let mut prober = ApplicationProber::new(
-                &config,
-                &Health::default(),
-                &Access::open(),
-                &tokio::sync::watch::channel(Routes::default()).1,
-                Duration::from_secs(30),
-            );
-            let found = prober
-                .probe()
-                .await
+            .route("/v1/agents", get(async move || (status, body)))
+            .route("/readyz", get(async move || ready));
+        let url = serve(router).await.replace("//", "//me:secret@");
+        for service_url in [Some(url.clone()), None] {
+            let probe = prober(service_url, &url).probe(&[]).await;
+            let found = probe
                 .result
                 .err()
                 .map_or("none".to_owned(), |failure| failure.detail);
@@ -84,7 +109,57 @@ async fn the_answers_of_a_service_say_whether_alarms_get_through() {
                 found.starts_with(expected) && !found.contains("secret"),
                 "{status} {list}: {found}"
             );
+            let asks_for_login = probe
+                .findings
+                .iter()
+                .any(|one| one.detail.contains("--access-file"));
+            assert_eq!(asks_for_login, status == 401 && expected == "none");
         }
+    }
+}
+
+#[tokio::test]
+async fn a_login_at_the_api_url_is_neither_an_outage_nor_healthy() {
+    for status in [200, 302, 401, 403, 404] {
+        let (url, switch) = proxy(status).await;
+        let mut prober = prober(None, &url);
+        let probe = prober.probe(&[]).await;
+        assert_eq!(probe.result, Ok(()), "{status}");
+        assert!(probe.findings[0].detail.contains("Set --service-url"));
+        assert!(!prober.health.is_working(Component::SERVICE));
+
+        switch.send_replace(0);
+        let probe = prober.probe(&[]).await;
+        assert!(probe.result.is_ok() && probe.findings.is_empty());
+        assert!(prober.health.is_working(Component::SERVICE));
+    }
+}
+
+#[tokio::test]
+async fn a_proxy_that_responds_in_place_of_a_known_service_is_an_outage() {
+    for status in [200, 401, 404, 502] {
+        let (url, switch) = proxy(0).await;
+        let mut of_api_url = prober(None, &url);
+        assert_eq!(of_api_url.probe(&[]).await.result, Ok(()));
+        switch.send_replace(status);
+        for mut prober in [of_api_url, prober(Some(url.clone()), &url)] {
+            assert!(prober.probe(&[]).await.result.is_err(), "{status}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_outage_does_not_end_while_the_service_cannot_be_checked() {
+    let (url, _switch) = proxy(401).await;
+    for (id, ended_ms, lasts) in [
+        ("site-attack", None, true),
+        ("site-attack", Some(1), false),
+        ("other", None, false),
+    ] {
+        let mut outage = outage(id, ended_ms);
+        outage.failure.cause = OutageCause::ServiceUnavailable;
+        let probe = prober(None, &url).probe(&[outage]).await;
+        assert_eq!(probe.result.is_err(), lasts, "{id} {ended_ms:?}");
     }
 }
 

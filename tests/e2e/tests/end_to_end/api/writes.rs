@@ -152,7 +152,7 @@ async fn an_operator_learns_why_a_command_has_no_effect() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_active_notifier_says_which_mails_wait() -> Result<()> {
     run_test("notices", async |app| {
-        let routes = "[[routes]]\nname = 'all'\nrecipients = ['ops@example.com']\nobjects = ['a*']\ncontact = 'desk'";
+        let routes = "[[routes]]\nname = 'all'\nrecipients = ['ops@example.com']\nobjects = ['a*']\ncontact = 'desk'\noutages = true";
         // Nothing listens at this address, neither a mail server nor a notifier.
         let unused = "127.0.0.1:1";
         let smtp = format!("smtp://{unused}");

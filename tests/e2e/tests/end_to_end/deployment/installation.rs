@@ -57,7 +57,14 @@ async fn setup(app: &Application, changes: &[(&str, &str)]) -> Result<Result<Str
 async fn a_wrong_setting_is_named_and_nothing_is_written() -> Result<()> {
     run_test("setup-refuses", async |app| {
         fs::write(app.folder().join("rules.toml"), "name = 'mine'\nquorom = 1")?;
+        let route = "[[routes]]\nname = 'a'\nrecipients = ['a@example.com']\nseverity = 'page'";
+        fs::write(app.folder().join("routes.toml"), route)?;
         for (change, expected) in [
+            (("NOTIFIER_ROUTES", "routes.toml"), "applies only to"),
+            (
+                ("NOTIFIER_TO", "Ann <a@example.com>; Bob <b@example.com>"),
+                "separate recipients by commas",
+            ),
             (
                 ("SMTP_PASWORD", "x"),
                 "unknown variables in .env: SMTP_PASWORD",

@@ -168,7 +168,7 @@ async fn an_alarm_without_a_recipient_is_logged_and_counted() -> Result<()> {
         let service = app.state_service("a", &[])?;
         service.ready().await?;
         let url = format!("smtp://{}", catcher().await?.address());
-        let routes = format!("{ROUTES}objects = ['.*shop.*']");
+        let routes = format!("{ROUTES}objects = ['blog.*']\noutages = true");
         let notifier = app.notifier("notifier", &url, &routes, &[])?;
         all_say(app, UnderAttack, 1).await?;
         let name = "notifier_alarms_without_recipient_total";
@@ -185,9 +185,7 @@ async fn an_alarm_without_a_recipient_is_logged_and_counted() -> Result<()> {
             all["unrouted"]["objects"][0] == SITE
         })
         .await?;
-        for words in ["looks like a regular expression", SITE] {
-            ensure!(notifier.log().text().contains(words), "{words}");
-        }
+        ensure!(notifier.log().text().contains(SITE));
         Ok(())
     })
     .await
@@ -265,9 +263,11 @@ async fn a_refused_mail_is_a_dead_letter_and_the_others_go_on() -> Result<()> {
         until("the dead letter", TIMEOUT, look, |r| r == &["mail-refused"]).await?;
 
         // An operator lists the refused mail, and sends it again when the mailbox exists.
+        let service_url = service.url().await?;
         let run = async |command: &str| -> Result<(bool, String)> {
             let output = tokio::process::Command::new(binary("notifier")?)
                 .args([command, "--application-id", app.id()])
+                .args(["--service-url", &service_url])
                 .args(["--bootstrap-servers", app.bootstrap()])
                 .args(["--schema-registry-url", app.registry_url()])
                 .args(["--smtp-url", &format!("smtp://{}", catcher.address())])
@@ -291,6 +291,17 @@ async fn a_refused_mail_is_a_dead_letter_and_the_others_go_on() -> Result<()> {
         ensure!(is_sent, "{said}");
         let mails = catcher.wait_for_count(2, TIMEOUT).await?;
         ensure!(mails[1].to == ["night@example.com"] && mails[1].subject().contains(SITE));
+
+        // Once the attack is over, its mail is not sent any more.
+        all_say(app, Clear, 3).await?;
+        verdict_is(&service, "CLEAR").await?;
+        let (is_done, said) = run("resend").await?;
+        ensure!(is_done && said.contains("it is outdated"), "{said}");
+        let mails = catcher.messages();
+        let alarms = mails
+            .iter()
+            .filter(|mail| mail.subject().starts_with("UNDER ATTACK"));
+        ensure!(alarms.count() == 2);
         Ok(())
     })
     .await

@@ -282,10 +282,12 @@ async fn a_log_that_cannot_be_written_stops_nothing() -> Result<()> {
                 ])
                 .args([
                     "--to=a@example.com",
+                    "--from=b@example.com",
                     "--group-wait=0s",
                     "--group-interval=0s",
                 ])
                 .arg(format!("--smtp-url=smtp://{}", catcher.address()))
+                .arg(format!("--service-url={}", app.stub_service()?))
                 .stdout(log.try_clone()?)
                 .stderr(log)
                 .kill_on_drop(true)

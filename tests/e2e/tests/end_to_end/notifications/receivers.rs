@@ -131,9 +131,10 @@ async fn a_rejected_alarm_is_delivered_later_and_no_topic_has_the_url() -> Resul
             log.contains("alert sent")
         })
         .await?;
-        let (code, said) = app.command("notifier", &["resend"]).await?;
+        let service_url = format!("--service-url={}", service.url().await?);
+        let (code, said) = app.command("notifier", &["resend", &service_url]).await?;
         ensure!(code == Some(1) && said.contains("--routes"), "{said}");
-        let resend = ["resend", "--routes", "notifier.routes.toml"];
+        let resend = ["resend", &service_url, "--routes=notifier.routes.toml"];
         let (code, said) = app.command("notifier", &resend).await?;
         ensure!(code == Some(0) && said.contains("200 OK"), "{said}");
         for topic in ["notifier", "notifier.dead-letters"] {

@@ -196,3 +196,46 @@ async fn a_dead_expected_monitor_is_one_outage_and_no_further_mail() -> Result<(
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_service_at_the_api_url_is_watched() -> Result<()> {
+    run_test("api-url", async |app| {
+        let mut service = app.state_service("a", &[])?;
+        service.ready().await?;
+        let mut ops = Operators::start().await?;
+        let _notifier = ops.notifier(app, "notifier", &[("api-url", &service.url().await?)])?;
+        ops.next_heartbeat().await?;
+        service.kill().await?;
+        ops.next_mail("ALERTING INTERRUPTED", "is unavailable")
+            .await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_at_the_api_url_is_a_warning_and_stops_the_heartbeat() -> Result<()> {
+    run_test("api-login", async |app| {
+        app.topics()?.create(&app.names().states, 1).await?;
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+        let url = format!("http://me:s3cret@{}", listener.local_addr()?);
+        let login = axum::Router::new().fallback(async || "<html>Sign in");
+        tokio::spawn(axum::serve(listener, login).into_future());
+        let mut ops = Operators::start().await?;
+        let notifier = ops.notifier(app, "notifier", &[("api-url", &url)])?;
+        ops.next_mail("ALERTING DEGRADED", "Set --service-url")
+            .await?;
+        publish_attack(app, "shop.example").await?;
+        ops.next_mail("UNDER ATTACK shop", "/#/objects/shop")
+            .await?;
+        ensure!(
+            !ops.heartbeats.has_changed()?,
+            "a heartbeat without a check"
+        );
+        let ready = reqwest::get(format!("{}/readyz", notifier.url().await?)).await?;
+        ensure!(ready.text().await?.contains("state service: a login"));
+        let mails = Vec::from_iter(ops.catcher.messages().iter().map(Message::text));
+        ensure!(!(mails.concat() + &notifier.log().text()).contains("s3cret"));
+        Ok(())
+    })
+    .await
+}
