@@ -48,8 +48,7 @@ Examples:
     notifier --service-url localhost:8080 --from alerts@example.com --to on-call@example.com
 
   Routes from a file, through a provider:
-    SMTP_PASSWORD_FILE=/run/secrets/smtp notifier --routes routes.toml \\
-      --api-url https://states.example.com \\
+    SMTP_PASSWORD_FILE=/run/secrets/smtp notifier --routes routes.toml --service-url states:8080 \\
       --smtp-url smtps://mail.example.com --smtp-user notifier --from notifier@example.com
 
   routes.toml:
