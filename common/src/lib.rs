@@ -24,4 +24,4 @@ pub use process::time::now_ms;
 /// The release of shared-state. Programs, metrics, the API and the packages all take their version from here.
 ///
 /// The crates keep the version 0.1.0, because their Rust API stays compatible, and cargo would treat 0.2 as incompatible.
-pub const RELEASE: &str = "0.9.0";
+pub const RELEASE: &str = "0.10.0";

@@ -15,12 +15,12 @@ resources: [namespace.yaml, state-service.yaml, notifier.yaml, command.yaml]
 # Set the first newName to the IMAGE_REPOSITORY that scripts/publish.sh has pushed to. The second one repeats it.
 # For a scenario crate of your own, name its image as state-service, and add APPLICATION_ID=ITS-NAME to the settings.
 images:
-  - { name: notifier, newName: &repository registry.example.com/shared-state, newTag: 0.9.0-notifier }
-  - { name: state-service, newName: *repository, newTag: 0.9.0-state-service }
+  - { name: notifier, newName: &repository registry.example.com/shared-state, newTag: 0.10.0-notifier }
+  - { name: state-service, newName: *repository, newTag: 0.10.0-state-service }
 
 # A change of these settings replaces the pods, one after another. Passwords belong into a Secret with the name
-# shared-state, as variables such as KAFKA_SETTINGS, SMTP_PASSWORD and SMTP_CLIENT_SECRET. The files of a Secret with
-# the name shared-state-files are in /files, as in ACCESS_FILE=/files/access.toml.
+# shared-state, as variables such as KAFKA_SETTINGS, SMTP_PASSWORD and SMTP_CLIENT_SECRET. The files of the Secret
+# shared-state-files are in /files; add your rule and route files to it.
 configMapGenerator:
   - name: shared-state
     literals:
