@@ -42,8 +42,8 @@ services:
       # Schemas are kept in Kafka: they are needed as long as the messages are.
       APICURIO_STORAGE_KIND: kafkasql
       APICURIO_KAFKASQL_BOOTSTRAP_SERVERS: kafka:19092
-      # The registry reads its topic from the beginning at each start, so it needs no committed offset.
-      APICURIO_KAFKASQL_CONSUMER_ENABLE_AUTO_COMMIT: "false"
+      # Leave its consumer's auto commit on. Without a committed offset, a registry that rejoins its consumer group applies its
+      # topic again, and then assigns ids that change at its next start.
       # The programs cache the schemas, so the registry is nearly idle, and needs no optimising compiler.
       JAVA_TOOL_OPTIONS: -Xms16m -Xmx256m -Xmn8m -XX:MinHeapFreeRatio=10 -XX:MaxHeapFreeRatio=30 -XX:TrimNativeHeapInterval=30000 -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -XX:-UsePerfData
       MALLOC_ARENA_MAX: "2"

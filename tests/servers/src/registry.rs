@@ -1,5 +1,5 @@
-//! Starts Apicurio Registry, which has the same REST API as Confluent's schema registry. It keeps the schemas in
-//! memory.
+//! Starts Apicurio Registry, which has the same REST API as Confluent's schema registry. By default, it keeps the
+//! schemas in memory.
 
 use std::path::Path;
 use std::time::Duration;
@@ -38,6 +38,14 @@ impl Registry {
     /// # Errors
     /// A download fails, or the registry does not start. In the latter case, the message contains the end of its log.
     pub async fn start() -> Result<Self> {
+        Self::start_with(Vec::new()).await
+    }
+
+    /// Like [`Self::start`], with these environment variables. They can select a storage that survives a restart.
+    ///
+    /// # Errors
+    /// Fails like [`Self::start`].
+    pub async fn start_with(environment: Vec<(String, String)>) -> Result<Self> {
         let files = Files::fetch().await?;
         let home = Home::new(None, "test-servers-registry-")?;
         let ports = [Port::reserve()?, Port::reserve()?];
@@ -46,7 +54,7 @@ impl Registry {
             name: "schema registry".to_owned(),
             executable: files.java,
             arguments: arguments(&files.registry, &folder, &ports),
-            environment: Vec::new(),
+            environment,
             log: folder.join("registry.log"),
             leftover: home.leftover(),
             folder,

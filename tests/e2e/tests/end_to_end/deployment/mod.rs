@@ -4,4 +4,5 @@ mod harness;
 mod installation;
 mod invalid_settings;
 pub(crate) mod manifests;
+mod registry;
 mod tutorial;
