@@ -76,13 +76,23 @@ explain_missing_images() { # argument: the repository
     "published release, and run \`docker login\` if the registry needs it. Nothing was started or changed"
 }
 
+# Makes the files private that all users can read. A file that only its group can read keeps its mode.
+make_private() { find -L "$@" -prune -type f -perm -004 -exec chmod go-rwx {} + 2>/dev/null || true; }
+
+# Lets the containers read `config` through their group, and closes it to other users. Files keep their owner, and new ones inherit
+# the group. The containers mount the folder itself, and not a copy, because they pick up a changed secret while they run.
+protect_config() {
+  docker run --rm --network none --user 0 --volume "$PWD/config:/config:z" shared-state/installer \
+    sh -c 'chgrp -hR 10001 /config && chmod -R g=rX,o= /config && find /config -type d -exec chmod g+s {} +' ||
+    say "WARNING: cannot give $PWD/config to the containers' group 10001, so other users may be able to read its files"
+}
+
 if [ ! -e .env ]; then
   (
     umask 077
     sed -e "s/^ADMIN_PASSWORD=.*/ADMIN_PASSWORD='$(random 12)'/" \
       -e "s/^AGENT_TOKENS=.*/AGENT_TOKENS=berlin:$(random 24),paris:$(random 24)/" example.env >.env
   )
-  chmod a+rx config
   say "wrote $PWD/.env, with a random password and random tokens"
   say "fill in the mail server, the sender and the recipients, then run this again"
   exit 2
@@ -94,6 +104,8 @@ require_free_ports
 
 say "checking .env; the first time, this takes a few minutes"
 provide_installer
+make_private .env backup*
+protect_config
 checked=$(docker run --rm --interactive --network none --volume "$PWD/config:/config:ro,z" shared-state/installer installer check <.env) ||
   die "nothing was started or changed"
 names=$(sed -n 1p <<<"$checked") own_programs=$(sed 1d <<<"$checked")
@@ -149,6 +161,7 @@ fi
 ids=$(list_containers --quiet)
 applied=$(grep -sF "${ids:-none}" .applied || true)
 echo "$applied" >.applied
+make_private .applied
 # For a name that it does not know, Docker still prints the others.
 inspect() { xargs docker "$1" inspect 2>/dev/null || true; }
 facts="[$plan, $(docker compose config --format json), $(inspect container <<<"${ids:-none}"), $(docker compose config --images | inspect image)]"

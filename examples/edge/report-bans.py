@@ -189,6 +189,8 @@ def main() -> None:
         parser.error(str(error))
     if not detectors:
         parser.error("name a detector: --crowdsec or --fail2ban")
+    # The state file has the addresses of visitors.
+    os.umask(0o077)
     try:
         args.state_file.parent.mkdir(parents=True, exist_ok=True)
         reporter = Reporter(args.state_file)

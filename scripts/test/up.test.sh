@@ -7,7 +7,10 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cp "$project"/deploy/compose/*.sh "$work"
 touch "$work/.env"
-mkdir "$work/bin"
+mkdir -p "$work/bin" "$work/config/keys"
+touch "$work"/{backup.jsonl,config/keys/secret,config/own}
+chmod -R a+rX "$work"/{.env,backup.jsonl,config}
+chmod 600 "$work/config/own"
 # Plans $STEPS. Starting the service $FAILS fails, and $NOTIFIER is the id of a notifier that runs. The deletion of a silence gets
 # the status $DELETION. The service `mine` stands for one that a user has added. The file `built` has a line for each build.
 cat >"$work/bin/docker" <<'END'
@@ -16,6 +19,7 @@ case "$*" in
   *" version") echo 99.0.0 ;;
   "version --format "*) echo "$PROCESSOR" ;;
   "run "*" true") exit 1 ;;
+  "run "*" --user 0 "*) script=${*: -1} && script=${script//\/config/config} && sh -c "${script//10001/$(id -g)}" ;;
   "compose config") echo "name: test" ;;
   "compose config --services") [ "$FAILS" != listing ] && printf '%s\n' kafka registry state-service state-service-bans api notifier mine ;;
   "compose "*"build "*) sed -E 's/.*build (--quiet )?//' <<<"$*" >>built ;;
@@ -43,6 +47,9 @@ expect() { # arguments: the exit code, all lines about the notifier as a pattern
 
 export STEPS='recreate api NEW\nadd notifier NEW 1\nrecreate kafka NEW' FAILS=nothing NOTIFIER=old
 expect 0 ''
+# Other users can read no secret, and the containers' group can read all of `config`.
+[ -z "$(find "$work"/{.env,.applied,backup.jsonl,config} -perm -004)" ]
+[ -z "$(find "$work/config" ! -perm -040)" ]
 # Each image is built once, and alone.
 printf '%s\n' setup kafka registry api notifier state-service state-service-bans mine | diff - "$work/built"
 # If Compose cannot list the services, nothing is started.
@@ -68,4 +75,4 @@ for expected in 'arm64 processor, arm64,' 'amd64 docker login'; do
   output=$(PROCESSOR=${expected%% *} PATH=$work/bin:$PATH "$work/up.sh" 2>&1) || true
   [[ $output == *"${expected#* }"* ]] || { echo "expected \"${expected#* }\", but got: $output" >&2 && exit 1; }
 done
-echo "up.sh builds each image, and says when alarms are not sent and why it has no images"
+echo "up.sh protects the secrets, builds each image, and says when alarms are not sent and why it has no images"

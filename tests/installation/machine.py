@@ -99,8 +99,8 @@ class Machine:
 
     def write_config(self, name, text):
         file = self.folder / "config" / name
+        file.touch(mode=0o600)
         file.write_text(text)
-        file.chmod(0o644)
 
     def add_service(self, name, service):
         file = self.folder / "mine.yaml"

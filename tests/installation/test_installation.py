@@ -50,7 +50,7 @@ class Installation(unittest.TestCase):
     def test_changes_backup_and_restore(self):
         machine = Machine(self, SCENARIO="site-down,site-attack", NOTIFIER_ROUTES="routes.toml", **QUICK_MAILS)
         self.assertIn("NOTIFIER_ROUTES is not the name of a file", machine.up(status=2))
-        (machine.folder / "config/routes.toml").write_text(ROUTES.format("ann"))
+        machine.write_config("routes.toml", ROUTES.format("ann"))
         machine.up()
         machine.raise_alarm("shop.example")
 
@@ -103,6 +103,7 @@ class Installation(unittest.TestCase):
             with reporting(machine, f"rollout-{number}"):
                 machine.up()
             self.assertEqual(list(machine.containers().values()).count("state-service"), instances)
+        self.assertEqual(run("find", ".env", ".applied", "config", "-perm", "-004", cwd=machine.folder), "")
         self.assertEqual(machine.verdicts()["shop.example"], "DOWN")
         self.assertEqual(machine.get("/scenarios/site-attack/v1/summary")["objects"], 1)
         machine.raise_alarm("blog.example")

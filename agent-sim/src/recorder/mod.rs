@@ -1,7 +1,6 @@
 //! `agent-sim record`: writes the reports in a topic to a recording.
 
 use std::{
-    fs::File,
     io::{self, BufWriter, Write},
     path::PathBuf,
 };
@@ -14,7 +13,9 @@ use common::{
         reader::{self, TopicReader},
         record::TopicRecord,
     },
-    process::{config::Validate, logging, output, shutdown::Shutdown, time::moment_from_now},
+    process::{
+        config::Validate, logging, output, private_files, shutdown::Shutdown, time::moment_from_now,
+    },
 };
 use flate2::{Compression, write::GzEncoder};
 
@@ -157,7 +158,8 @@ fn write_to(
     if path.as_os_str() == "-" {
         return write(&mut BufWriter::new(io::stdout().lock()));
     }
-    let file = File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
+    let file =
+        private_files::create(path).with_context(|| format!("cannot write {}", path.display()))?;
     if path.extension().is_none_or(|end| end != "gz") {
         return write(&mut BufWriter::new(file));
     }

@@ -1,7 +1,6 @@
 //! `agent-sim simulate`: generates the reports of simulated agents, and sends or records them.
 
 use std::{
-    fs::File,
     io::{self, BufWriter, Write},
     sync::Arc,
 };
@@ -9,7 +8,7 @@ use std::{
 use anyhow::Context as _;
 use common::{
     avro::registry::Registry,
-    process::{output, shutdown::Shutdown},
+    process::{output, private_files, shutdown::Shutdown},
     schema::SITE_ATTACK_REPORT,
 };
 
@@ -162,8 +161,8 @@ fn record(config: &Config, profile: &Arc<Profile>, shutdown: &Shutdown) -> anyho
     let mut file: Box<dyn Write> = if to_stdout {
         Box::new(BufWriter::new(io::stdout().lock()))
     } else {
-        let file =
-            File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
+        let file = private_files::create(path)
+            .with_context(|| format!("cannot write {}", path.display()))?;
         Box::new(BufWriter::new(file))
     };
     let start_ms = config.start_at.unwrap_or_else(now_ms);

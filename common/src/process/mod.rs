@@ -7,6 +7,9 @@ pub mod metrics;
 pub mod output;
 pub mod panics;
 pub mod pem;
+/// Unstable: only for the crates of this workspace.
+#[doc(hidden)]
+pub mod private_files;
 #[doc(hidden)]
 pub mod recent;
 pub mod shutdown;

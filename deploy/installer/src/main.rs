@@ -52,7 +52,7 @@ fn main() -> ExitCode {
 
 fn check() -> Result<String> {
     if fs::read_dir(".").is_err() {
-        bail!("the containers cannot read the folder config: run chmod a+rx config");
+        bail!("the containers cannot read the folder config: let the group 10001 read it");
     }
     let mut content = Vec::new();
     io::stdin().read_to_end(&mut content)?;

@@ -91,7 +91,7 @@ impl EnvFile {
             .chain(FILE_NAMES.map(|name| (name, self.variables.get(name))));
         for (name, file) in files.filter(|(_, file)| !file.is_empty()) {
             self.errors.extend(open(file).err().map(|error| match (error, name) {
-                (ErrorKind::PermissionDenied, _) => format!("the containers cannot read config/{file}: allow it with chmod a+r"),
+                (ErrorKind::PermissionDenied, _) => format!("the containers cannot read config/{file}: let the group 10001 read it"),
                 (_, "SCENARIO") => format!("an entry of SCENARIO is neither {shipped}, nor the name of a file in the folder config; separate entries by commas. For a program of your own, write folder:PATH or image:NAME"),
                 _ => format!("{name} is not the name of a file in the folder config"),
             }));

@@ -3,6 +3,8 @@
 //! The folder `<state-dir>/<application>/<slot>/` has a lock file, the instance's id and its stores. An instance with a
 //! configured id uses the slot of that name. Other instances use the free slot with the newest stores, so several can
 //! share a state directory, and a restarted instance finds its id and stores again.
+//!
+//! Only its owner can enter the folder of an application. That protects all files in it, whose modes RocksDB takes from the umask.
 
 use std::{
     cmp::Reverse,
@@ -13,6 +15,7 @@ use std::{
 };
 
 use anyhow::{Context as _, bail};
+use common::process::private_files;
 
 const LOCK: &str = "lock";
 const STORES: &str = "stores";
@@ -96,6 +99,7 @@ pub fn claim(
     instance_id: Option<&str>,
 ) -> anyhow::Result<Identity> {
     let application = state_dir.join(application_id);
+    create_folder(&application)?;
     if let Some(id) = instance_id {
         let slot = application.join(id);
         let Some(lock) = try_lock(&slot)? else {
@@ -126,9 +130,13 @@ fn last_flush(slot: &Path) -> Option<SystemTime> {
     stores.filter_map(|store| store.modified().ok()).max()
 }
 
+fn create_folder(path: &Path) -> anyhow::Result<()> {
+    private_files::create_folder(path)
+        .with_context(|| format!("cannot create {}: choose a --state-dir", path.display()))
+}
+
 fn try_lock(slot: &Path) -> anyhow::Result<Option<File>> {
-    fs::create_dir_all(slot)
-        .with_context(|| format!("cannot create {}: choose a --state-dir", slot.display()))?;
+    create_folder(slot)?;
     let path = slot.join(LOCK);
     let lock = File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
     match lock.try_lock() {
@@ -161,7 +169,23 @@ fn identity(slot: &Path, lock: File, name: Option<&str>) -> anyhow::Result<Ident
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
+
+    #[test]
+    fn new_stores_and_those_that_were_readable_are_private() {
+        let dir = tempfile::tempdir().unwrap();
+        let folders = ["app", "app/slot-0"].map(|name| dir.path().join(name));
+        for case in ["new", "readable"] {
+            drop(claim(dir.path(), "app", None).unwrap());
+            for folder in &folders {
+                let mode = folder.metadata().unwrap().permissions().mode();
+                assert_eq!(mode & 0o777, 0o700, "{case} {}", folder.display());
+                fs::set_permissions(folder, fs::Permissions::from_mode(0o755)).unwrap();
+            }
+        }
+    }
 
     #[test]
     fn instances_share_a_directory_and_keep_their_ids() {

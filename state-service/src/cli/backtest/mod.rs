@@ -1,6 +1,8 @@
 //! The command `backtest`: runs today's rules and new ones over past reports, and compares their incidents.
 
-use std::{ffi::OsString, path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
+use std::{
+    ffi::OsString, io::Write as _, path::PathBuf, process::ExitCode, sync::Arc, time::Duration,
+};
 
 use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser};
@@ -8,7 +10,7 @@ use common::{
     avro::Encoder,
     process::{
         config::{Validate, parse_part, program, texts_of_part},
-        output,
+        output, private_files,
         time::moment_from_now,
     },
     schema,
@@ -255,7 +257,8 @@ fn run<S: Scenario>(
         ..Comparison::of(read)
     };
     if let Some(path) = &config.picture {
-        let written = std::fs::write(path, picture::draw(&comparison));
+        let written = private_files::create(path)
+            .and_then(|mut file| file.write_all(picture::draw(&comparison).as_bytes()));
         written.with_context(|| format!("cannot write {}", path.display()))?;
     }
     output::say(if config.json {

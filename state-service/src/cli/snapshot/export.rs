@@ -15,7 +15,7 @@ use common::{
     avro::wire,
     process::{
         config::{Validate, parse_part, program},
-        output,
+        output, private_files,
         time::now_ms,
     },
     schema::RULES_KEY,
@@ -210,9 +210,8 @@ impl<'a> Export<'a> {
             "{} is not a regular file; `-` is standard output",
             path.display()
         );
-        let mut partial = path.clone().into_os_string();
-        partial.push(".partial");
-        let file = File::options().create(true).append(true).open(&partial);
+        let partial = path.with_added_extension("partial");
+        let file = private_files::open(&partial, File::options().create(true).append(true));
         let mut file = file.with_context(|| format!("cannot create {}", path.display()))?;
         ensure!(
             !matches!(file.try_lock(), Err(TryLockError::WouldBlock)),
@@ -222,7 +221,7 @@ impl<'a> Export<'a> {
         file.set_len(0)?;
         let saved = self.write_to(&mut file).and_then(|objects| {
             if let Ok(previous) = path.metadata() {
-                file.set_permissions(previous.permissions())?;
+                file.set_permissions(private_files::restricted(&previous.permissions()))?;
             }
             file.sync_all()?;
             fs::rename(&partial, path)?;

@@ -1,7 +1,8 @@
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
-    fs,
+    fs::{self, Permissions},
+    os::unix::fs::PermissionsExt as _,
     process::Stdio,
 };
 
@@ -172,6 +173,25 @@ async fn an_export_fails_if_an_import_overtakes_it() -> Result<()> {
             "{said}"
         );
         ensure!(!String::from_utf8(ended.stdout)?.contains(r#"{"end""#));
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_is_private_unless_the_previous_one_was_shared_with_a_group() -> Result<()> {
+    run_test("private", async |app| {
+        let service = app.state_service("a", &FLAGS)?;
+        fill(&service, &sites(5)).await?;
+        let backup = app.folder().join("backup.jsonl");
+        for (previous, expected) in [(None, 0o600), (Some(0o644), 0o600), (Some(0o640), 0o640)] {
+            if let Some(mode) = previous {
+                fs::set_permissions(&backup, Permissions::from_mode(mode))?;
+            }
+            run(app, "export backup.jsonl", 0, "exported").await?;
+            let mode = backup.metadata()?.permissions().mode() & 0o777;
+            ensure!(mode == expected, "{mode:o} after {previous:?}");
+        }
         Ok(())
     })
     .await
