@@ -6,7 +6,6 @@ echo "demo: building the programs; the first time, some minutes" >&2
 # These programs are run, but not worked on. So compile our crates as quickly as their dependencies.
 export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
 export CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false CARGO_PROFILE_DEV_OVERFLOW_CHECKS=false
-cargo build --locked -p demo -p state-service -p notifier -p agent-sim \
-  --no-default-features --features state-service/site-attack
+cargo build --locked -p demo -p state-service -p notifier -p agent-sim
 target=$(cargo metadata --no-deps --locked --format-version 1 | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
 exec "$target/debug/demo" "$@"

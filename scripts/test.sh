@@ -211,6 +211,5 @@ stage_with "root debootstrap dpkg-shlibdeps patchelf systemd-analyze" "the Debia
 stage "the documentation of the crates" env -u RUSTC_WORKSPACE_WRAPPER RUSTDOCFLAGS=-Dwarnings cargo doc "${workspace[@]}" --no-deps --lib --keep-going
 stage_with valgrind "instructions of a report" env -u RUSTC_WORKSPACE_WRAPPER scripts/instructions.sh
 # The stages above select the whole workspace, whose tests turn on more features of dependencies than users get.
-stage "the programs, as make demo builds them" cargo build --locked -p demo -p state-service -p notifier -p agent-sim \
-  --no-default-features --features state-service/site-attack
+stage "the programs, as make demo builds them" cargo build --locked -p demo -p state-service -p notifier -p agent-sim
 stage "the guarantees, with the libraries for production" test_guarantees_with_compiled_libraries

@@ -1,13 +1,36 @@
 //! After the story, prints addresses and commands to try.
 
 use anyhow::Result;
+use common::process::shutdown::Shutdown;
 
 use crate::cast::{BLOG, Cast, SHOP};
 use crate::narrator::Narrator;
+use crate::tutorial::Tutorial;
 use e2e::{Application, binary};
 
+/// Lets the user try the story's programs, and those of the tutorial, until `shutdown`.
+pub(crate) async fn run_until(
+    shutdown: &Shutdown,
+    app: &Application,
+    cast: &Cast,
+    narrator: &Narrator,
+) -> Result<()> {
+    let starting = narrator.step("site-down is ready for the tutorial", Tutorial::start(app));
+    let Some(tutorial) = shutdown.run_until_cancelled(starting).await.transpose()? else {
+        return Ok(());
+    };
+    invite(app, cast, narrator).await?;
+    tutorial.invite(narrator).await?;
+    println!("\n{}", narrator.strong("Ctrl-C stops all of it."));
+    shutdown
+        .run_until_cancelled(tutorial.show_mails(narrator))
+        .await;
+    println!();
+    tutorial.stop().await
+}
+
 /// Prints addresses and commands to try. The programs are still running.
-pub(crate) async fn invite(app: &Application, cast: &Cast, narrator: &Narrator) -> Result<()> {
+async fn invite(app: &Application, cast: &Cast, narrator: &Narrator) -> Result<()> {
     println!("\n{}", narrator.strong("Everything keeps running:"));
     let [page, _] = cast.apis().await?;
     narrator.note(&format!(
@@ -80,6 +103,5 @@ pub(crate) async fn invite(app: &Application, cast: &Cast, narrator: &Narrator) 
         narrator.note(&format!("# {why}"));
         narrator.note(&command);
     }
-    println!("\n{}", narrator.strong("Ctrl-C stops all of it."));
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use test_servers::{MailCatcher, MailOptions};
+use test_servers::{MailCatcher, MailOptions, port::Port};
 
 use e2e::api::Api;
 use e2e::{Agents, Application, Service};
@@ -30,6 +30,8 @@ const RULES: [(&str, &str); 3] = [("quorum", "3"), ("freshness", "10s"), ("parti
 /// The programs that the demo has started so far.
 pub(crate) struct Cast {
     pub(crate) mail: MailCatcher,
+    /// The port of the first instance. The notifier watches that instance, so it must keep its port when it restarts.
+    first_port: Port,
     instances: Vec<Service>,
     notifier: Option<Service>,
     agents: Option<Agents>,
@@ -46,6 +48,7 @@ impl Cast {
         };
         Ok(Self {
             mail: MailCatcher::start(options).await?,
+            first_port: Port::reserve()?,
             instances: Vec::new(),
             notifier: None,
             agents: None,
@@ -57,11 +60,14 @@ impl Cast {
     /// Starts two state services and the notifier, and waits until they are ready.
     pub(crate) async fn enter(&mut self, app: &Application) -> Result<()> {
         let smtp = format!("smtp://{}", self.mail.address());
-        let notifier = app.notifier("notifier", &smtp, ROUTES, &[])?;
+        let first = format!("127.0.0.1:{}", self.first_port.number());
+        let service_url = format!("http://{first}");
+        let notifier = app.notifier("notifier", &smtp, ROUTES, &[("service-url", &service_url)])?;
         let notifier_url = notifier.url().await?;
         self.notifier = Some(notifier);
-        for name in ["a", "b"] {
-            let flags = [&RULES[..], &[("notifier-url", &notifier_url)]].concat();
+        for (name, address) in [("a", first.as_str()), ("b", "127.0.0.1:0")] {
+            let own = [("listen", address), ("notifier-url", &notifier_url)];
+            let flags = [&RULES[..], &own].concat();
             self.instances.push(app.state_service(name, &flags)?);
         }
         for service in self.services() {

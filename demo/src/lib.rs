@@ -16,6 +16,7 @@ mod cast;
 mod narrator;
 mod scenes;
 mod takeover;
+mod tutorial;
 
 use cast::Cast;
 use narrator::Narrator;
@@ -26,7 +27,7 @@ use narrator::Narrator;
 /// first run downloads the servers. Then the demo plays a story and checks each step: one agent is wrong, and is outvoted; a site comes under attack, the vote
 /// changes, and a mail arrives; any instance answers for any site; an operator overrides the vote; the owner of the site is
 /// killed, and the other instance continues with the same state; the attack ends, and a second mail arrives. Afterwards,
-/// everything keeps running until Ctrl-C, with commands to try.
+/// everything keeps running until Ctrl-C, with commands to try, and with the scenario site-down for the tutorial.
 #[derive(Debug, Clone, Parser)]
 #[command(
     name = "demo",
@@ -99,9 +100,7 @@ async fn play(args: &Args, narrator: &mut Narrator) -> Result<ExitCode> {
         narrator.the_end();
     }
     if seen && !args.once {
-        afterwards::invite(&app, &cast, narrator).await?;
-        shutdown.cancelled().await;
-        println!();
+        afterwards::run_until(&shutdown, &app, &cast, narrator).await?;
     }
     let stopped = stop(cast, acquired, narrator).await;
     if stopped.is_err() {

@@ -22,13 +22,9 @@ pub mod processor;
 mod server;
 mod watch;
 
-#[cfg(feature = "files")]
+#[cfg(feature = "site-attack")]
 #[doc(hidden)]
 pub use cli::files::main_with_files;
 pub use cli::main;
-// A build without the feature has no flag `--scenario`.
-#[cfg(not(feature = "files"))]
-#[doc(hidden)]
-pub use cli::main as main_with_files;
 pub use config::Config;
 pub use server::scenario::run;

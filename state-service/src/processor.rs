@@ -20,6 +20,7 @@ use crate::{
     cli::{
         CliCommand, Invocation,
         kind::{RowConverter, StateKind, ValueConverter},
+        reject_other_scenario,
     },
     config::Common,
     server,
@@ -90,6 +91,9 @@ impl<S: Service> StateKind for ServiceKind<S> {
 /// the commands `dead-letters`, `export`, `import`, `repartition`, `reset` and `validate`.
 #[must_use]
 pub fn main<S: Service>() -> ExitCode {
+    if let Err(code) = reject_other_scenario(S::NAME, Config::<S>::command) {
+        return code;
+    }
     let invocation = Invocation::of_process(&[
         CliCommand::DeadLetters,
         CliCommand::Export,
@@ -101,7 +105,7 @@ pub fn main<S: Service>() -> ExitCode {
     if invocation.command == Some(CliCommand::Validate) {
         let open =
             async |config: &Config<S>| server::validation::of_service(&config.common, S::NAME);
-        return common::process::config::validation::run(invocation.args, open);
+        return invocation.validate(open);
     }
     if invocation.command.is_none() {
         return invocation.serve::<Config<S>>(|config| &config.common.telemetry, run);

@@ -1,12 +1,15 @@
 //! The command line: picks the command, reads its settings, and runs it. Without a command, the program runs the service.
 
-use std::{ffi::OsString, process::ExitCode};
+use std::{
+    ffi::{OsStr, OsString},
+    process::ExitCode,
+};
 
 use anyhow::Context as _;
-use clap::{Parser, ValueEnum, error::ErrorKind};
+use clap::{CommandFactory as _, Parser, ValueEnum, error::ErrorKind};
 use common::{
     http::server::raise_file_limit,
-    kafka::certificates,
+    kafka::{certificates, topics::TopicNames},
     process::{
         config::{Validate, installed, program, validation, with_short_help},
         logging, output,
@@ -21,7 +24,7 @@ use crate::{config::ProgramSettings, incidents::rules::RuleFlags, server};
 mod archived_rules;
 mod backtest;
 mod dead_letters;
-#[cfg(feature = "files")]
+#[cfg(feature = "site-attack")]
 pub(crate) mod files;
 pub(crate) mod kind;
 mod offline;
@@ -85,9 +88,7 @@ impl Invocation {
         let code = match self.command {
             Some(CliCommand::Backtest) => backtest::main::<S>(&self.args),
             Some(CliCommand::Verify) => verify::main::<S>(self.args),
-            Some(CliCommand::Validate) => {
-                validation::run(self.args, server::validation::of_scenario::<S>)
-            }
+            Some(CliCommand::Validate) => self.validate(server::validation::of_scenario::<S>),
             Some(_) => self.run_offline::<RuleFlags<S>>(),
             None => self.serve::<ProgramSettings<S>>(
                 |settings| &settings.config.telemetry,
@@ -104,6 +105,22 @@ impl Invocation {
         };
         output::flush();
         code
+    }
+
+    /// Runs `validate`, and names what only a start can check. `open` reads the files, and returns the application id.
+    pub(crate) fn validate<C: clap::Args + Validate>(
+        self,
+        open: impl AsyncFnOnce(&C) -> anyhow::Result<String>,
+    ) -> ExitCode {
+        validation::run(self.args, async |settings: &C| {
+            let application_id = open(settings).await?;
+            let reports = TopicNames::of(&application_id).reports;
+            output::complain(format!(
+                "not checked without Kafka: if it has ACLs, the service needs DescribeConfigs on topic {reports}, and \
+                 AlterConfigs unless that topic has message.timestamp.type=LogAppendTime"
+            ));
+            Ok(application_id)
+        })
     }
 
     /// Runs one of the commands that all services have.
@@ -175,6 +192,9 @@ impl Invocation {
 /// A panic ends the process.
 #[must_use]
 pub fn main<S: Scenario>() -> ExitCode {
+    if let Err(code) = reject_other_scenario(S::name(), ProgramSettings::<S>::command) {
+        return code;
+    }
     Invocation::of_process(&[
         CliCommand::Backtest,
         CliCommand::Verify,
@@ -186,6 +206,31 @@ pub fn main<S: Scenario>() -> ExitCode {
         CliCommand::Validate,
     ])
     .run::<S>()
+}
+
+/// Fails if `SCENARIO` names something else than `name`, the only scenario or service of this program. `settings` returns the
+/// program's flags, which may give that variable a meaning of their own.
+pub(crate) fn reject_other_scenario(
+    name: &str,
+    settings: fn() -> clap::Command,
+) -> Result<(), ExitCode> {
+    let variable = OsStr::new("SCENARIO");
+    let wanted = std::env::var_os(variable).unwrap_or_default();
+    if wanted.is_empty() || wanted == name {
+        return Ok(());
+    }
+    if settings()
+        .get_arguments()
+        .any(|flag| flag.get_env() == Some(variable))
+    {
+        return Ok(());
+    }
+    output::complain(format!(
+        "SCENARIO is {}, but this program runs only {name}: unset the variable, or use the program state-service",
+        wanted.display()
+    ));
+    output::flush();
+    Err(ExitCode::from(2))
 }
 
 /// Turns off huge pages, which take a tenth more memory, because objects of different sizes leave them half empty. The

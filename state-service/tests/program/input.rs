@@ -191,6 +191,12 @@ fn validate_reads_the_files_of_the_settings_without_kafka() {
     for (flag, file, expected_code, expected) in [
         ("--config=file", "quorum = 3", 0, "the settings are valid"),
         (
+            "--config=file",
+            "",
+            0,
+            "DescribeConfigs on topic site-attack.reports",
+        ),
+        (
             "--json",
             "",
             0,

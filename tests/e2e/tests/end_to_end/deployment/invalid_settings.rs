@@ -52,3 +52,15 @@ async fn a_missing_topic_names_the_service_that_creates_it() -> Result<()> {
     ensure!(said.contains("start the state service of pumps,"), "{said}");
     Ok(())
 }
+
+#[test]
+fn a_program_with_one_scenario_rejects_the_name_of_another() -> Result<()> {
+    for program in ["link-health", "agent-monitor"] {
+        for (scenario, expected) in [("site-down", 2), (program, 0), ("", 0)] {
+            let mut command = Command::new(binary(program)?);
+            let output = command.arg("validate").env("SCENARIO", scenario).output()?;
+            ensure!(output.status.code() == Some(expected), "{output:?}");
+        }
+    }
+    Ok(())
+}

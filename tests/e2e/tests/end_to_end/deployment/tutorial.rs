@@ -1,6 +1,6 @@
 //! Runs the commands of `README.md` and `docs/learn/tutorial.md` in bash, and compares their output with the page.
 //!
-//! Two things differ from what a reader does. Instead of `docker compose up`, the test starts the same programs on the
+//! Two things differ from what a reader does. Instead of `docker compose up` or `make demo`, the test starts the same programs on the
 //! test servers. And the port in the commands is replaced by the free port that the service has got.
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -11,6 +11,7 @@ use tokio::process::Command;
 const README: &str = include_str!("../../../../../README.md");
 const TUTORIAL: &str = include_str!("../../../../../docs/learn/tutorial.md");
 const COMPOSE: &str = include_str!("../../../../../compose.yaml");
+const DEMO: &str = include_str!("../../../../../demo/src/tutorial.rs");
 
 const START: &str = "docker compose up --wait";
 const STOP: &str = "docker compose down --volumes";
@@ -58,6 +59,9 @@ async fn the_readme_and_then_the_tutorial_print_what_they_show() -> Result<()> {
         "NOTIFIER_TO: ops@example.com",
     ] {
         ensure!(COMPOSE.contains(setting), "compose.yaml lacks {setting}");
+    }
+    for setting in ["\"127.0.0.1:8183\"", "\"site-down\"", "ops@example.com"] {
+        ensure!(DEMO.contains(setting), "`make demo` lacks {setting}");
     }
     let tutorial = blocks(TUTORIAL);
     let [("sh", START), tutorial @ .., ("sh", STOP)] = &tutorial[..] else {
