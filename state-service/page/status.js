@@ -17,6 +17,7 @@ const PROBLEMS = new Map([
   ["agent_silent", "Too few agents report steadily"],
   ["stale_votes", "Alarms depend on a silent agent"],
   ["trouble_missed", "A problem was reported too late"],
+  ["few_replicas", "Topics have too few replicas"],
 ]);
 
 const are = (n) => `${count(n, "object")} ${n === 1 ? "is" : "are"}`;
@@ -94,7 +95,7 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
     const text = PROBLEMS.get(reason) ?? "Alarms may not get through";
     const detail = problems.filter((one) => one.reason === reason).slice(0, MOST_NAMED).map((one) => one.detail).join(" ");
     const effect = reason === "too_few_agents" && blocks(reason) ? ": no new alarm can begin" : "";
-    add("alerting", lookOf(reason), text, text + effect, { detail, link: /^partition|disk/.test(reason) ? "/cluster" : "/agents" });
+    add("alerting", lookOf(reason), text, text + effect, { detail, link: /^partition|disk|replicas/.test(reason) ? "/cluster" : "/agents" });
   }
   if (behindMs) {
     const detail = "Reports wait in Kafka, so the page shows the past.";

@@ -96,6 +96,8 @@ pub enum ProblemReason {
     StaleVotes,
     /// Reports of trouble were forwarded too late to count, as after a stop of the service.
     TroubleMissed,
+    /// Topics have fewer replicas than the cluster allows, so the loss of a broker can lose data.
+    FewReplicas,
     /// A reason of a later release.
     // Programs can have cast this variant to its number.
     #[serde(other)]

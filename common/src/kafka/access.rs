@@ -189,6 +189,52 @@ pub(crate) fn create_topic<C: ClientContext>(
     }
 }
 
+/// Changes one setting of a topic, and keeps the others. Returns `None`, or the code and the words with which the brokers
+/// refuse. Blocks for up to `within`.
+pub(crate) fn change_setting<C: ClientContext>(
+    client: &Client<C>,
+    topic: &str,
+    (key, value): (&str, &str),
+    within: Duration,
+) -> KafkaResult<Option<(RDKafkaErrorCode, String)>> {
+    let kind = rdsys::rd_kafka_ResourceType_t::RD_KAFKA_RESOURCE_TOPIC;
+    // SAFETY: the client is alive, and librdkafka copies all texts. The resource is destroyed once, after its last use.
+    // The event has a result of this type, which lives as long as the event.
+    unsafe {
+        let mut resource = rdsys::rd_kafka_ConfigResource_new(kind, c_text(topic).as_ptr());
+        if resource.is_null() {
+            return Err(KafkaError::AdminOp(RDKafkaErrorCode::InvalidTopic));
+        }
+        // This cannot fail, because the operation is valid, and has a key and a value.
+        rdsys::rd_kafka_ConfigResource_add_incremental_config(
+            resource,
+            c_text(key).as_ptr(),
+            rdsys::rd_kafka_AlterConfigOpType_t::RD_KAFKA_ALTER_CONFIG_OP_TYPE_SET,
+            c_text(value).as_ptr(),
+        );
+        let operation = AdminOp::RD_KAFKA_ADMIN_OP_INCREMENTALALTERCONFIGS;
+        let answer = ask(client, operation, within, |options, queue| {
+            let client = client.native_ptr();
+            rdsys::rd_kafka_IncrementalAlterConfigs(client, &raw mut resource, 1, options, queue);
+            rdsys::rd_kafka_ConfigResource_destroy(resource);
+        });
+        let answer = match answer {
+            Err(KafkaError::AdminOp(code @ RDKafkaErrorCode::UnsupportedFeature)) => {
+                return Ok(Some((code, code.to_string())));
+            }
+            other => other?,
+        };
+        let mut count = 0;
+        let result = rdsys::rd_kafka_event_IncrementalAlterConfigs_result(answer.0);
+        let all = rdsys::rd_kafka_IncrementalAlterConfigs_result_resources(result, &raw mut count);
+        Ok(array(all.cast_const(), count).iter().find_map(|one| {
+            let code = rdsys::rd_kafka_ConfigResource_error(*one).into();
+            let words = text(rdsys::rd_kafka_ConfigResource_error_string(*one));
+            (code != RDKafkaErrorCode::NoError).then_some((code, words))
+        }))
+    }
+}
+
 /// Asks whether a topic may get these settings in place of its own, and changes nothing. Returns `None`, or the words with
 /// which the brokers refuse. Blocks for up to `within`.
 ///

@@ -27,6 +27,34 @@ use crate::kafka::{
 /// Topic setting that makes a topic accept records of up to [`LARGEST_RECORD_BYTES`].
 pub const LARGE_RECORDS: (&str, &str) = (MAX_MESSAGE_BYTES, "8388608");
 
+/// Topic setting that gives records the times of the brokers, not those of their producers' clocks.
+///
+/// Unstable: only for the crates of this workspace.
+#[doc(hidden)]
+pub const BROKER_TIMESTAMPS: (&str, &str) = (TIMESTAMP_TYPE, "LogAppendTime");
+
+/// The number of replicas of a new topic, if the cluster has that many brokers.
+///
+/// Unstable: only for the crates of this workspace.
+#[doc(hidden)]
+pub const REPLICAS: i32 = 3;
+
+/// The replication factor that lets the brokers choose.
+const BROKERS_DEFAULT: i32 = -1;
+
+/// The topics of the state service and of the notifier, without the application id.
+const ALL_TOPICS: [&str; 9] = [
+    "reports",
+    "states",
+    "changelog",
+    "instances",
+    "plans",
+    "dead-letters",
+    "incidents",
+    "notifier",
+    "notifier.dead-letters",
+];
+
 /// Timeout for asking the brokers about one consumer group.
 const GROUP_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -205,6 +233,7 @@ pub struct TopicAdmin {
 #[derive(Clone, Copy)]
 struct Shape {
     partitions: u32,
+    /// Of the partition that has the fewest.
     replicas: usize,
 }
 
@@ -212,7 +241,8 @@ impl Shape {
     /// Returns `None` if the brokers have not described the topic.
     fn of(topic: &MetadataTopic) -> Option<Self> {
         let partitions = u32::try_from(topic.partitions().len()).ok()?;
-        let replicas = topic.partitions().first()?.replicas().len();
+        let all = topic.partitions().iter();
+        let replicas = all.map(|one| one.replicas().len()).min()?;
         topic.error().is_none().then_some(Self {
             partitions,
             replicas,
@@ -265,6 +295,9 @@ impl TopicAdmin {
 
     /// Creates missing topics, checks existing ones, and returns the number of partitions and the settings of each
     /// topic. Logs a warning that names the topics whose settings this program may not read.
+    ///
+    /// New topics get `replication` replicas. With -1, they get three, or one on each broker of a smaller cluster; a higher
+    /// default of the brokers is kept.
     ///
     /// # Errors
     /// The brokers do not answer, or an existing topic has another number of partitions or another clean-up policy. The
@@ -360,7 +393,7 @@ impl TopicAdmin {
         }
         let mut settings = is_as_specified.then(|| spec.settings());
         if (settings.is_none() || replicas >= 3)
-            && let Some(described) = existing_settings(admin, spec, timeout).await?
+            && let Some(described) = existing_settings(admin, &spec.name, timeout).await?
         {
             let found = TopicSettings {
                 cleanup_policy: value(&described, CLEANUP_POLICY).unwrap_or_default(),
@@ -369,16 +402,6 @@ impl TopicAdmin {
             };
             check_settings(spec, &found)?;
             settings = Some(found);
-            if let Some((_, wanted)) = spec.config.iter().find(|(key, _)| *key == TIMESTAMP_TYPE)
-                && value(&described, TIMESTAMP_TYPE).is_some_and(|is: String| is != *wanted)
-            {
-                tracing::warn!(
-                    "topic {0} has the timestamps of its producers, so an outage can change the states, and `verify` \
-                     cannot check them: run `kafka-configs --alter --entity-type topics --entity-name {0} --add-config \
-                     {TIMESTAMP_TYPE}={wanted}`",
-                    spec.name
-                );
-            }
             if replicas >= 3 && value(&described, MIN_INSYNC_REPLICAS) == Some(1) {
                 tracing::warn!(
                     topic = spec.name,
@@ -394,15 +417,42 @@ impl TopicAdmin {
         })
     }
 
-    /// Creates a topic with as many of its optional settings as the brokers accept. Returns `false` if some are left
-    /// out, or if the topic exists already.
+    /// Creates a topic with as many replicas and optional settings as the brokers accept. Returns `false` if settings are
+    /// left out, or if the topic exists already.
     async fn create(&self, spec: &TopicSpec, replication: i32) -> anyhow::Result<bool> {
+        let defaults = self.broker_defaults().await;
+        let is_explicit = replication >= 1;
+        let mut replicas = if is_explicit {
+            replication
+        } else {
+            defaults.replicas.unwrap_or(REPLICAS).max(REPLICAS)
+        };
+        loop {
+            let refusal = match self.create_with(spec, replicas, defaults).await? {
+                Creation::Done { is_as_specified } => return Ok(is_as_specified),
+                Creation::Refused(refusal) => refusal,
+            };
+            match replicas_after(replicas, refusal.code) {
+                Some(next) if !is_explicit => replicas = next,
+                _ => return Err(refusal.of_creation(&spec.name, replicas)),
+            }
+        }
+    }
+
+    /// Tries to create a topic with this number of replicas, and as many of its optional settings as the brokers accept.
+    async fn create_with(
+        &self,
+        spec: &TopicSpec,
+        replicas: i32,
+        defaults: BrokerDefaults,
+    ) -> anyhow::Result<Creation> {
         let (topic, timeout) = (&spec.name, self.timeout);
         let partitions = i32::try_from(spec.partitions).context("partitions")?;
         let mut wanted = spec.config.clone();
         wanted.push((CLEANUP_POLICY, policy(spec.compact)));
-        let (replicas, needs_minimum) = self.durability(replication).await;
-        if needs_minimum && wanted.iter().all(|(key, _)| *key != MIN_INSYNC_REPLICAS) {
+        if defaults.need_minimum(replicas)
+            && wanted.iter().all(|(key, _)| *key != MIN_INSYNC_REPLICAS)
+        {
             wanted.push((MIN_INSYNC_REPLICAS, "2"));
         }
         let (mut reasons, mut last_code) = (Vec::new(), RDKafkaErrorCode::Unknown);
@@ -422,7 +472,7 @@ impl TopicAdmin {
                 .await
                 .with_context(|| format!("cannot create topic {topic}"))?;
             let Some((code, words)) = refusal else {
-                tracing::info!(topic, partitions, "topic created");
+                tracing::info!(topic, partitions, replicas, "topic created");
                 for (key, value) in &left_out {
                     let why = reasons.join("; ");
                     tracing::warn!(
@@ -431,21 +481,139 @@ impl TopicAdmin {
                         "the brokers refuse {key}={value}, so the topic has their default"
                     );
                 }
-                return Ok(left_out.is_empty());
+                let is_as_specified = left_out.is_empty();
+                return Ok(Creation::Done { is_as_specified });
             };
+            if code == RDKafkaErrorCode::TopicAlreadyExists {
+                let is_as_specified = false;
+                return Ok(Creation::Done { is_as_specified });
+            }
             if !reasons.contains(&words) {
                 reasons.push(words);
             }
             last_code = code;
-            match code {
-                RDKafkaErrorCode::TopicAlreadyExists => return Ok(false),
-                RDKafkaErrorCode::PolicyViolation
-                | RDKafkaErrorCode::InvalidConfig
-                | RDKafkaErrorCode::InvalidRequest => {}
-                _ => break,
+            if !is_unsupported(code) {
+                break;
             }
         }
-        let advice = match (last_code, replicas) {
+        Ok(Creation::Refused(Refusal {
+            code: last_code,
+            words: reasons.join("; "),
+        }))
+    }
+
+    async fn broker_defaults(&self) -> BrokerDefaults {
+        // The defaults matter only from three replicas on, and one of three brokers may be down.
+        let [broker, _, ..] = self.brokers[..] else {
+            return BrokerDefaults::default();
+        };
+        match describe(&self.admin, ResourceSpecifier::Broker(broker), self.timeout).await {
+            Ok(settings) => BrokerDefaults {
+                replicas: value(&settings, "default.replication.factor"),
+                min_in_sync: value(&settings, MIN_INSYNC_REPLICAS),
+            },
+            Err(_) => BrokerDefaults::default(),
+        }
+    }
+
+    /// Returns a warning if topics of the application have fewer replicas than new ones would get. `replication` is
+    /// `--replication-factor`.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn too_few_replicas(&self, application_id: &str, replication: i32) -> Option<String> {
+        let expected = expected_replicas(replication, self.brokers.len());
+        let mut few = Vec::new();
+        for name in ALL_TOPICS {
+            let shape = self.known.get(&format!("{application_id}.{name}"));
+            if shape.is_some_and(|shape| shape.replicas < expected) {
+                few.push(name);
+            }
+        }
+        (!few.is_empty()).then(|| {
+            format!(
+                "topics of {application_id} have fewer than {expected} replicas ({}): add replicas with kafka-reassign-partitions",
+                few.join(", ")
+            )
+        })
+    }
+
+    /// Sets [`BROKER_TIMESTAMPS`] on an existing topic, and keeps its other settings. Only logs a warning if the cluster does
+    /// not support that. Does nothing if this program may not read the topic's settings.
+    ///
+    /// Unstable: only for the crates of this workspace.
+    ///
+    /// # Errors
+    /// The brokers do not answer, or this program may not change the topic. The message then has the command that does.
+    #[doc(hidden)]
+    pub async fn set_broker_timestamps(&self, topic: &str) -> anyhow::Result<()> {
+        let (key, wanted) = BROKER_TIMESTAMPS;
+        let settings = existing_settings(&self.admin, topic, self.timeout).await?;
+        let found = settings.and_then(|settings| value::<String>(&settings, key));
+        if found.is_none_or(|found| found == wanted) {
+            return Ok(());
+        }
+        match self.change_setting(topic, BROKER_TIMESTAMPS).await? {
+            None => tracing::info!(topic, "the topic now has {key}={wanted}"),
+            Some(refusal) if is_unsupported(refusal.code) => tracing::warn!(
+                topic,
+                why = refusal.words,
+                "the brokers refuse {key}={wanted}, so an outage can change the states, and `verify` cannot check them"
+            ),
+            Some(refusal) => {
+                return Err(refusal.with_context(format!(
+                    "topic {topic} has the timestamps of its producers, with which an outage can change the states. Run \
+                     `kafka-configs --alter --entity-type topics --entity-name {topic} --add-config {key}={wanted}`, or \
+                     grant this program AlterConfigs on the topic"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    async fn change_setting(
+        &self,
+        topic: &str,
+        setting: (&'static str, &'static str),
+    ) -> anyhow::Result<Option<Refusal>> {
+        let (name, timeout) = (topic.to_owned(), self.timeout);
+        let refusal = ask(&self.admin, move |client| {
+            kafka::access::change_setting(client, &name, setting, timeout)
+        });
+        let refusal = refusal
+            .await
+            .with_context(|| format!("cannot change the settings of topic {topic}"))?;
+        Ok(refusal.map(|(code, words)| Refusal { code, words }))
+    }
+}
+
+/// The outcome of an attempt to create a topic.
+enum Creation {
+    /// The topic exists now.
+    Done {
+        is_as_specified: bool,
+    },
+    Refused(Refusal),
+}
+
+/// Why the brokers have rejected a request.
+struct Refusal {
+    code: RDKafkaErrorCode,
+    words: String,
+}
+
+impl Refusal {
+    fn with_context(self, context: String) -> anyhow::Error {
+        let refusal = BrokerRefusal {
+            error: KafkaError::AdminOp(self.code),
+            words: self.words,
+        };
+        anyhow::Error::new(refusal).context(context)
+    }
+
+    fn of_creation(self, topic: &str, replicas: i32) -> anyhow::Error {
+        let advice = match (self.code, replicas) {
             (RDKafkaErrorCode::InvalidReplicationFactor, 1..) => {
                 format!(": fewer than {replicas} brokers are running, see --replication-factor")
             }
@@ -454,35 +622,61 @@ impl TopicAdmin {
             }
             _ => String::new(),
         };
-        let refusal = BrokerRefusal {
-            error: KafkaError::AdminOp(last_code),
-            words: reasons.join("; "),
-        };
-        Err(refusal).context(format!("cannot create topic {topic}{advice}"))
+        self.with_context(format!("cannot create topic {topic}{advice}"))
     }
+}
 
-    /// Returns the number of replicas of a new topic (-1 for the brokers' default), and whether the topic needs
-    /// `min.insync.replicas=2`. A higher default of the brokers is kept.
-    async fn durability(&self, replication: i32) -> (i32, bool) {
-        let defaults = match self.brokers[..] {
-            // Without the permission to read a broker's settings, the defaults stay unknown.
-            [broker, _, _, ..] => {
-                describe(&self.admin, ResourceSpecifier::Broker(broker), self.timeout)
-                    .await
-                    .ok()
-            }
-            _ => None,
+/// What the brokers give a new topic. A value is `None` if this program may not read the brokers' settings.
+#[derive(Clone, Copy, Default)]
+struct BrokerDefaults {
+    replicas: Option<i32>,
+    min_in_sync: Option<i32>,
+}
+
+impl BrokerDefaults {
+    /// Does a new topic with this number of replicas need `min.insync.replicas=2`? A higher default is kept.
+    fn need_minimum(self, replicas: i32) -> bool {
+        let replicas = match replicas {
+            BROKERS_DEFAULT => self.replicas,
+            _ => Some(replicas),
         };
-        let default = |key| value::<i32>(defaults.as_ref()?, key);
-        let replicas = match replication {
-            1.. => Some(replication),
-            _ => default("default.replication.factor"),
-        };
-        match (replicas, default(MIN_INSYNC_REPLICAS)) {
-            (Some(replicas @ 3..), Some(1)) | (Some(replicas @ 3), None) => (replicas, true),
-            _ => (replication, false),
-        }
+        matches!(
+            (replicas, self.min_in_sync),
+            (Some(3..), Some(1)) | (Some(3), None)
+        )
     }
+}
+
+/// Does `code` mean that the cluster accepts this request from no user? Managed products answer so for settings that they lack.
+fn is_unsupported(code: RDKafkaErrorCode) -> bool {
+    use RDKafkaErrorCode::{
+        InvalidConfig, InvalidRequest, PolicyViolation, UnsupportedFeature, UnsupportedVersion,
+    };
+    matches!(
+        code,
+        PolicyViolation | InvalidConfig | InvalidRequest | UnsupportedFeature | UnsupportedVersion
+    )
+}
+
+/// The replication factor to try after the brokers have rejected `replicas` with `code`; `None` if no other one would help.
+///
+/// Only trying tells how many brokers a cluster has: its metadata omits a broker that is down, but that broker can get replicas.
+fn replicas_after(replicas: i32, code: RDKafkaErrorCode) -> Option<i32> {
+    match (replicas, code) {
+        (BROKERS_DEFAULT, _) => None,
+        (1, RDKafkaErrorCode::InvalidReplicationFactor) => Some(BROKERS_DEFAULT),
+        (_, RDKafkaErrorCode::InvalidReplicationFactor) => Some(replicas - 1),
+        _ => is_unsupported(code).then_some(BROKERS_DEFAULT),
+    }
+}
+
+/// How many replicas an existing topic should have. `replication` is `--replication-factor`.
+fn expected_replicas(replication: i32, running_brokers: usize) -> usize {
+    let wanted = match replication {
+        1..REPLICAS => replication,
+        _ => REPLICAS,
+    };
+    running_brokers.min(wanted.unsigned_abs() as usize)
 }
 
 /// All ways to divide `wanted` into settings that are kept and [`OPTIONAL`] ones that are left out, the best first.
@@ -548,20 +742,19 @@ async fn shape(admin: &Arc<Admin>, name: &str, timeout: Duration) -> anyhow::Res
 /// Reads the settings of a topic. Returns `None` if this program may not read them.
 async fn existing_settings(
     admin: &Arc<Admin>,
-    spec: &TopicSpec,
+    topic: &str,
     timeout: Duration,
 ) -> anyhow::Result<Option<ConfigResource>> {
     let deadline = tokio::time::Instant::now() + timeout;
     loop {
-        let found = describe(admin, ResourceSpecifier::Topic(&spec.name), timeout).await;
-        let found =
-            found.with_context(|| format!("cannot read the settings of topic {}", spec.name))?;
+        let found = describe(admin, ResourceSpecifier::Topic(topic), timeout).await;
+        let found = found.with_context(|| format!("cannot read the settings of topic {topic}"))?;
         if value::<String>(&found, CLEANUP_POLICY).is_some_and(|policy| !policy.is_empty()) {
             return Ok(Some(found));
         }
         // The broker has returned no settings. Either this program may not read them, or the topic was just
         // created, and this broker does not know it yet.
-        let read = Need::topic(&spec.name, &[Operation::DescribeConfigs]);
+        let read = Need::topic(topic, &[Operation::DescribeConfigs]);
         let answer = ask(admin, move |client| {
             permissions::ask(client, &[read], timeout)
         });
@@ -745,6 +938,65 @@ mod tests {
             (vec![required], vec![small, large]),
         ];
         assert_eq!(choices(&vec![required, large, small]), expected);
+    }
+
+    #[test]
+    fn a_rejected_replication_factor_is_lowered_or_left_to_the_brokers() {
+        use RDKafkaErrorCode::{
+            InvalidReplicationFactor, PolicyViolation, RequestTimedOut, TopicAuthorizationFailed,
+        };
+        for (replicas, code, expected) in [
+            (3, InvalidReplicationFactor, Some(2)),
+            (2, InvalidReplicationFactor, Some(1)),
+            (1, InvalidReplicationFactor, Some(BROKERS_DEFAULT)),
+            (3, PolicyViolation, Some(BROKERS_DEFAULT)),
+            (BROKERS_DEFAULT, InvalidReplicationFactor, None),
+            (BROKERS_DEFAULT, PolicyViolation, None),
+            (3, RequestTimedOut, None),
+            (3, TopicAuthorizationFailed, None),
+        ] {
+            assert_eq!(
+                replicas_after(replicas, code),
+                expected,
+                "{replicas} {code}"
+            );
+        }
+    }
+
+    #[test]
+    fn three_replicas_get_a_minimum_unless_the_brokers_have_one() {
+        for (asked, replicas, min_in_sync, expected) in [
+            (3, None, None, true),
+            (3, Some(1), Some(1), true),
+            (3, Some(3), Some(2), false),
+            (2, Some(1), Some(1), false),
+            (5, None, None, false),
+            (BROKERS_DEFAULT, Some(3), Some(1), true),
+            (BROKERS_DEFAULT, None, None, false),
+        ] {
+            let defaults = BrokerDefaults {
+                replicas,
+                min_in_sync,
+            };
+            let case = (asked, replicas, min_in_sync);
+            assert_eq!(defaults.need_minimum(asked), expected, "{case:?}");
+        }
+    }
+
+    #[test]
+    fn no_more_replicas_are_expected_than_brokers_or_the_setting_allow() {
+        for (replication, brokers, expected) in [
+            (-1, 1, 1),
+            (-1, 2, 2),
+            (-1, 9, 3),
+            (1, 9, 1),
+            (2, 9, 2),
+            (5, 9, 3),
+            (3, 1, 1),
+        ] {
+            let found = expected_replicas(replication, brokers);
+            assert_eq!(found, expected, "{replication} {brokers}");
+        }
     }
 
     #[test]

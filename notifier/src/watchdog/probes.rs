@@ -225,6 +225,7 @@ fn finding(problem: &AlertingProblem) -> Option<Finding> {
         ProblemReason::AgentSilent if problem.agent_id.is_none() => WarningKind::AgentSilent,
         ProblemReason::StaleVotes => WarningKind::StaleVotes,
         ProblemReason::TroubleMissed => WarningKind::TroubleMissed,
+        ProblemReason::FewReplicas => WarningKind::FewReplicas,
         _ => return None,
     };
     let about = match kind {

@@ -35,6 +35,7 @@ pub(crate) mod counting;
 pub(crate) mod keys;
 pub(crate) mod list;
 pub(crate) mod monitor;
+pub(crate) mod replicas;
 mod roster;
 pub(crate) mod senders;
 mod silence;
@@ -65,6 +66,8 @@ pub(crate) struct AgentService {
     silences: Mutex<AgentSilences>,
     /// As of the last list that this instance has put together.
     roster: Mutex<Roster>,
+    /// The warning about topics with too few replicas, if there are any.
+    few_replicas: Mutex<Option<String>>,
 }
 
 impl AgentService {
@@ -91,6 +94,7 @@ impl AgentService {
             was_planned: AtomicBool::new(false),
             silences: Mutex::default(),
             roster: Mutex::default(),
+            few_replicas: Mutex::default(),
         }
     }
 
@@ -201,6 +205,9 @@ impl AgentService {
                 free,
                 used_blocks.saturating_mul(disk.f_frsize),
             );
+        }
+        if let Some(warning) = self.few_replicas.lock().clone() {
+            facts.add_few_replicas(warning);
         }
         let paces = self.activity.regular_agents(now_ms);
         for (agent_id, fates) in self.activity.fates().iter(now_ms) {

@@ -25,7 +25,7 @@ use super::{
     topics::TopicLayout,
 };
 use crate::{
-    agents::{AgentService, checkpoint, keys::KeyFiles, monitor, senders::SenderLog},
+    agents::{AgentService, checkpoint, keys::KeyFiles, monitor, replicas, senders::SenderLog},
     api::{context::ScenarioApp, routes},
     cluster::Cluster,
     config::{Common, Config, ProgramSettings},
@@ -193,6 +193,12 @@ fn start_duties(app: &ScenarioApp, host: &Host<ScenarioApp>, tasks: &mut JoinSet
         Arc::clone(&app.agents),
         host.settings.kafka.clone(),
         host.application_id.clone(),
+    ));
+    tasks.spawn(replicas::run(
+        Arc::clone(&app.agents),
+        host.settings.kafka.clone(),
+        host.application_id.clone(),
+        host.settings.application.replication_factor,
     ));
     tasks.spawn(repair::run(
         Arc::clone(&app.incidents),

@@ -7,8 +7,11 @@ use common::avro::registry::pins::PinnedSchemas;
 use common::kafka::{
     self,
     access::Operation,
-    permissions::{MissingAcls, Need},
-    topics::{ExistingTopic, LARGE_RECORDS, SMALL_SEGMENTS, TopicAdmin, TopicNames, TopicSpec},
+    permissions::{MissingAcls, Need, Resource},
+    topics::{
+        BROKER_TIMESTAMPS, ExistingTopic, LARGE_RECORDS, SMALL_SEGMENTS, TopicAdmin, TopicNames,
+        TopicSpec,
+    },
 };
 use common::process::config::program;
 use engine::runtime::{
@@ -28,9 +31,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a new changelog keeps tombstones of deleted objects: 24 h, the default of Kafka. Without this setting, the
 /// default of the cluster would apply, which can be shorter.
 const TOMBSTONE_RETENTION: (&str, &str) = ("delete.retention.ms", "86400000");
-
-/// A new reports topic has the times of the brokers, not those of the agents' clocks. Retention and replays depend on them.
-const BROKER_TIMESTAMPS: (&str, &str) = ("message.timestamp.type", "LogAppendTime");
 
 /// How long a new incidents topic keeps its records: 90 days.
 const INCIDENT_RETENTION: (&str, &str) = ("retention.ms", "7776000000");
@@ -77,8 +77,7 @@ impl RequiredTopics<'_> {
         let found = self.check_and_create(&topics, stores).await;
         // A missing permission can be the reason for an error here. So first report all missing permissions together,
         // and the error only if there are none.
-        let needs = needs(self.application_id, self.names);
-        let checked = topics.check_permissions(self.kafka, &needs).await;
+        let checked = topics.check_permissions(self.kafka, &self.needs()).await;
         if let Err(MissingAcls(mut missing)) = checked {
             missing.extend(self.refused_ids().await);
             let missing = MissingAcls(missing);
@@ -87,13 +86,28 @@ impl RequiredTopics<'_> {
                 Err(error) => missing.or(error),
             });
         }
-        topics.close();
         let (manifest, mut origin, mut layout) = found?;
+        // The partitions' clocks, retention and replays depend on these timestamps.
+        topics.set_broker_timestamps(&self.names.reports).await?;
+        if let Some(warning) = topics.too_few_replicas(self.application_id, self.replication) {
+            tracing::warn!("{warning}");
+        }
+        topics.close();
         layout.schemas.clone_from(&manifest.schemas);
         let manifest = self.manifests().adopt(manifest, name, rules).await?;
         origin.changelog_id = manifest.changelog_id;
         origin.write(stores)?;
         Ok(layout)
+    }
+
+    /// The permissions of the engine, and the one that shows which timestamps the reports topic has.
+    fn needs(&self) -> Vec<Need> {
+        let mut all = needs(self.application_id, self.names);
+        let reports = Resource::Topic(self.names.reports.clone());
+        for need in all.iter_mut().filter(|need| need.resource == reports) {
+            need.operations.push(Operation::DescribeConfigs);
+        }
+        all
     }
 
     fn manifests(&self) -> ManifestStore<'_> {

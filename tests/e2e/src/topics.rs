@@ -153,6 +153,29 @@ impl Topics {
         Ok(())
     }
 
+    /// Gives the reports topic the timestamps of its producers, and these `settings`. Returns when the broker has applied that.
+    /// The next start of a service changes the timestamps back.
+    ///
+    /// # Errors
+    /// The brokers refuse the change, or do not answer in time.
+    pub async fn use_producer_timestamps(&self, settings: &[(&str, &str)]) -> Result<()> {
+        let (key, wanted) = ("message.timestamp.type", "CreateTime");
+        let reports = &self.names.reports;
+        self.configure(reports, &[settings, &[(key, wanted)]].concat())
+            .await?;
+        let admin: AdminClient<DefaultClientContext> = self.kafka.client("e2e").create()?;
+        let look = async || {
+            let topic = ResourceSpecifier::Topic(reports);
+            let mut found = admin
+                .describe_configs([&topic], &AdminOptions::new())
+                .await?;
+            let settings = found.pop().context("no response")??;
+            Ok(settings.get(key).and_then(|entry| entry.value.clone()))
+        };
+        until(key, TIMEOUT, look, |value| value.as_deref() == Some(wanted)).await?;
+        Ok(())
+    }
+
     /// Deletes a topic, and creates it again as a compacted topic with the same number of partitions.
     ///
     /// # Errors

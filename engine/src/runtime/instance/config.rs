@@ -54,7 +54,7 @@ pub struct InstanceArgs {
     /// Number of partitions of new topics; existing topics keep theirs
     #[arg(long, env = "PARTITIONS", value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub partitions: u32,
-    /// Replication factor of new topics; -1 is the brokers' default
+    /// Replication factor of new topics; -1 is three, or as many as there are brokers
     #[arg(
         long,
         env = "REPLICATION_FACTOR",

@@ -43,6 +43,7 @@ fn headline(warning: &Warning, clock: &ZonedClock) -> String {
         Kind::TroubleMissed => {
             format!("Agents of {name} reported a problem that raised no alarm.")
         }
+        Kind::FewReplicas => format!("Kafka topics of {name} have too few replicas."),
         Kind::ChannelDown => format!("Some messages about {name} do not reach their recipients."),
         Kind::Undelivered => format!("Warnings about {name} reach nobody."),
         Kind::RecipientsMissing => format!("A notifier with other routes has taken over {name}."),
@@ -72,6 +73,10 @@ fn advice(kind: WarningKind) -> &'static [&'static str] {
             "New alarms can still be raised, but these may not end. First, check the agent, or mute it.",
         ],
         WarningKind::TroubleMissed => &["Alarms work again. First, check the objects named below."],
+        WarningKind::FewReplicas => &[
+            "Alarms still work, but the loss of a broker can stop them, and lose their state.",
+            "First, add replicas to the topics named below. With three replicas, also set min.insync.replicas=2.",
+        ],
         WarningKind::ChannelDown => {
             &["Alarms still reach the other recipients. First, run `notifier test` for this one."]
         }
@@ -130,6 +135,7 @@ mod tests {
             (AgentSilent, ""),
             (StaleVotes, "edge-1"),
             (TroubleMissed, "0"),
+            (FewReplicas, ""),
             (ChannelDown, "smtp"),
             (RecipientsMissing, "0"),
             (Stops, ""),

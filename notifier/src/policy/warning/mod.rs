@@ -22,6 +22,8 @@ use stops::Stops;
 const QUIET_FACTOR: i64 = 60;
 /// The same for a warning about a state that operators mend, and must hear of when it comes again.
 const STATE_QUIET_FACTOR: i64 = 5;
+/// The same for a warning about Kafka's set-up. By default, this is a day, so that no outage or planned work repeats the warning.
+const SETUP_QUIET_FACTOR: i64 = 24 * 60;
 /// Maximum number of open warnings of one kind for an application.
 const MAX_OPEN: usize = 10;
 
@@ -36,6 +38,8 @@ pub(crate) enum WarningKind {
     StaleVotes,
     /// Reports of trouble have waited too long to count.
     TroubleMissed,
+    /// The loss of a broker can lose data.
+    FewReplicas,
     /// The mail server, a mailbox or a webhook does not accept messages.
     ChannelDown,
     /// The routes of this notifier lack recipients that the previous one had.
@@ -174,6 +178,7 @@ impl WarningKind {
     fn quiet_ms(self, after_ms: i64) -> i64 {
         after_ms.saturating_mul(match self {
             Self::Undelivered | Self::AgentSilent => STATE_QUIET_FACTOR,
+            Self::FewReplicas => SETUP_QUIET_FACTOR,
             _ => QUIET_FACTOR,
         })
     }

@@ -33,7 +33,7 @@ pub(crate) fn warning(kind: WarningKind, about: &str) -> Warning {
 ///
 /// `.`: all works. `x`, `y`: that agent has just lost a report. `m`: the mail server is down. `s`: the service does not respond.
 /// `o`: the same during an outage. `X` and `S` are `x` and `s` on a standby. `f`: too few agents are steady. `d`: `x` while a
-/// partition is not processed. The rounds between `[` and `]` are planned work.
+/// partition is not processed. `r`: topics have too few replicas. The rounds between `[` and `]` are planned work.
 fn raised(rounds: &str) -> String {
     let mut detector = WarningDetector::new(60_000);
     let mut outage: Option<Range<i64>> = None;
@@ -50,6 +50,7 @@ fn raised(rounds: &str) -> String {
             )),
             'd' => Some(finding(WarningKind::ReportsLost, "x", Some(now_ms))),
             'f' => Some(finding(WarningKind::AgentSilent, "", None)),
+            'r' => Some(finding(WarningKind::FewReplicas, "", None)),
             'm' => Some(finding(WarningKind::ChannelDown, "smtp", None)),
             _ => None,
         });
@@ -99,6 +100,12 @@ fn each_cause_is_one_warning() {
             "a loss after a quiet hour",
             &format!("xx{hour}xx"),
             "10: x, 3630: x",
+        ),
+        ("too few replicas for days", &"r".repeat(20_000), "10: a"),
+        (
+            "the same after long planned work",
+            &format!("rr[{}]rr", hour.repeat(11)),
+            "10: a",
         ),
         ("a standby", "XXXXXX", ""),
         ("a restart of the mail server", "mmmmmm.", ""),

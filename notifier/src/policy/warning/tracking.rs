@@ -38,6 +38,7 @@ impl Warning {
             Kind::AgentSilent => "AGENT_SILENT",
             Kind::StaleVotes => "AGENT_VOTES_STALE",
             Kind::TroubleMissed => "TROUBLE_MISSED",
+            Kind::FewReplicas => "TOO_FEW_REPLICAS",
             Kind::ChannelDown | Kind::Undelivered | Kind::RecipientsMissing | Kind::Other => {
                 "ALERTING_DEGRADED"
             }

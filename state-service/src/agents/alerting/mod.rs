@@ -128,6 +128,15 @@ impl AlertingFacts {
         }
     }
 
+    /// Takes the sentence that names the topics with too few replicas.
+    pub(super) fn add_few_replicas(&mut self, detail: String) {
+        self.add(AlertingProblem::new(
+            ProblemReason::FewReplicas,
+            false,
+            detail,
+        ));
+    }
+
     /// Takes what has become of the records on a partition whose agent is not known.
     pub(super) fn add_partition(&mut self, partition: u32, fates: &Fates, now_ms: i64) {
         if let Some(loss) = Loss::of(fates).filter(|loss| loss.is_recent(now_ms)) {

@@ -33,7 +33,7 @@ pub(super) struct TargetArgs {
         default_value = "shared-state-data"
     )]
     pub(super) state_dir: PathBuf,
-    /// Replication factor of new topics; -1 is that of the other topics, or the brokers' default
+    /// Replication factor of new topics; -1 is three, or as many as there are brokers, or more if the other topics have more
     #[arg(long, env = "REPLICATION_FACTOR", value_name = "N", default_value_t = -1, allow_negative_numbers = true)]
     pub(super) replication_factor: i32,
 }

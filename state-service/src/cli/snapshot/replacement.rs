@@ -11,6 +11,7 @@ use common::{
     kafka::{
         RecordWriter,
         permissions::{MissingAcls, Operation},
+        topics::REPLICAS,
     },
     process::{config::program, output, time::now_ms},
 };
@@ -142,13 +143,10 @@ impl<'a> Replacement<'a> {
             unfinished: manifest.unfinished.clone(),
             reports,
         };
-        let mut replication = settings.replication_factor;
-        // A topic that was lost gets as many replicas as the others have.
-        for topic in [&names.changelog, &names.states, &names.plans] {
-            if settings.replication_factor < 1 && topics.partitions(topic).is_some() {
-                replication = replication.max(editor.shape(topic)?.1);
-            }
-        }
+        let replication = match settings.replication_factor {
+            explicit @ 1.. => explicit,
+            automatic => replicas_of_others(application, &editor)?.unwrap_or(automatic),
+        };
         Ok(Self {
             application,
             memory,
@@ -495,4 +493,16 @@ impl<'a> Replacement<'a> {
             has_incidents: self.has_incidents,
         }
     }
+}
+
+/// The number of replicas that a lost topic takes from the other topics. `None` if they have fewer than a new topic gets.
+fn replicas_of_others(application: &FoundApp<'_>, editor: &TopicEditor) -> Result<Option<i32>> {
+    let names = &application.offline.names;
+    let mut most = 0;
+    for topic in [&names.changelog, &names.states, &names.plans] {
+        if application.topics.partitions(topic).is_some() {
+            most = most.max(editor.shape(topic)?.1);
+        }
+    }
+    Ok((most >= REPLICAS).then_some(most))
 }

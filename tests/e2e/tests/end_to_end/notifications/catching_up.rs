@@ -173,8 +173,7 @@ async fn an_attack_that_has_waited_in_a_topic_without_append_times_is_mailed() -
         let mut service = app.state_service("a", &[("partitions", "1"), ("freshness", "1h")])?;
         service.ready().await?;
         let topics = app.topics()?;
-        let setting = [("message.timestamp.type", "CreateTime")];
-        topics.configure(&app.names().reports, &setting).await?;
+        topics.use_producer_timestamps(&[]).await?;
         let catcher = MailCatcher::start(MailOptions::default()).await?;
         let smtp = format!("smtp://{}", catcher.address());
         let routes = "[[routes]]\nname = 'all'\nrecipients = ['ops@example.com']";
@@ -225,8 +224,7 @@ async fn without_append_times_a_backlog_counts_at_its_own_times() -> Result<()> 
         let mut service = app.state_service("a", &[("partitions", "1"), ("freshness", "30s")])?;
         service.ready().await?;
         let topics = app.topics()?;
-        let setting = [("message.timestamp.type", "CreateTime")];
-        topics.configure(&app.names().reports, &setting).await?;
+        topics.use_producer_timestamps(&[]).await?;
         service.terminate().await?;
         write_past_attack(app, "shop.example", 0).await?;
         service.restart().await?;
@@ -239,6 +237,7 @@ async fn without_append_times_a_backlog_counts_at_its_own_times() -> Result<()> 
         ensure!(lasted_ms.is_some_and(|ms| ms >= 90_000), "{incident}");
 
         // A timestamp in the past does not make a report count once the service has caught up.
+        topics.use_producer_timestamps(&[]).await?;
         let mut late = report("late.example", "x", UnderAttack, 1);
         late.observed_at_ms -= 40_000;
         topics.report_in_the_past(&late, 0).await?;

@@ -170,20 +170,16 @@ async fn only_a_partition_with_timers_gets_ticks_and_its_votes_expire_in_time() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn timestamps_of_producers_harm_nothing_and_the_start_says_how_to_switch() -> Result<()> {
+async fn timestamps_of_producers_harm_nothing() -> Result<()> {
     run_test("time-producers", async |app| {
         let topics = app.topics()?;
         let reports = &topics.names().reports;
-        topics.create(reports, 1).await?;
-        let settings = [("cleanup.policy", "delete"), ("retention.ms", "-1")];
-        topics.configure(reports, &settings).await?;
-        let service = app.state_service("a", &[("freshness", "6s")])?;
+        let service = app.state_service("a", &[("partitions", "1"), ("freshness", "6s")])?;
         service.ready().await?;
-        let log = std::fs::read_to_string(app.folder().join("a.log"))?;
-        ensure!(
-            log.contains("--add-config message.timestamp.type=LogAppendTime"),
-            "{log}"
-        );
+        // As on a cluster that does not support the brokers' timestamps.
+        topics
+            .use_producer_timestamps(&[("retention.ms", "-1")])
+            .await?;
 
         let now_ms = vote(&topics, UnderAttack).await?;
         let kafka = common::kafka::KafkaArgs {

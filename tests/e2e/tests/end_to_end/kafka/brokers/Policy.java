@@ -12,12 +12,15 @@ public class Policy implements org.apache.kafka.server.policy.CreateTopicPolicy 
     });
   }
 
-  /** Refuses cleanup.policy=compact,delete: always for a "fixed" topic, and from the second time on for a "fickle" one. */
+  /** Refuses cleanup.policy=compact,delete: always for a "fixed" topic, and from the second time on for a "fickle" one. A "managed" topic has no timestamp type. */
   public static class Changes implements AlterConfigPolicy {
     private int fickleRequests;
 
     public void validate(AlterConfigPolicy.RequestMetadata request) {
       String topic = request.resource().name();
+      if (topic.startsWith("managed") && request.configs().containsKey("message.timestamp.type")) {
+        throw new PolicyViolationException("ask the platform team");
+      }
       if ("compact,delete".equals(request.configs().get("cleanup.policy"))
           && (topic.startsWith("fixed") || topic.startsWith("fickle") && ++fickleRequests > 1)) {
         throw new PolicyViolationException("ask the platform team");

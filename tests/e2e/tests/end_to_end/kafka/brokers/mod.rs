@@ -27,7 +27,9 @@ use crate::{
 mod distance;
 pub(crate) mod position;
 mod quiet;
+mod replicas;
 mod source;
+mod timestamps;
 
 const SITE: &str = "shop.example.com";
 /// Names of two metrics: the number of reports that were deleted before they were read, and of those not read yet.
