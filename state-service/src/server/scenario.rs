@@ -25,7 +25,7 @@ use super::{
     topics::TopicLayout,
 };
 use crate::{
-    agents::{AgentService, checkpoint, monitor, senders::SenderLog},
+    agents::{AgentService, checkpoint, monitor, replicas, senders::SenderLog},
     api::{context::ScenarioApp, routes},
     cluster::Cluster,
     config::{Common, Config, ProgramSettings},
@@ -194,6 +194,12 @@ fn start_duties(app: &ScenarioApp, host: &Host<ScenarioApp>, tasks: &mut JoinSet
         Arc::clone(&app.agents),
         host.settings.kafka.clone(),
         host.application_id.clone(),
+    ));
+    tasks.spawn(replicas::run(
+        Arc::clone(&app.agents),
+        host.settings.kafka.clone(),
+        host.application_id.clone(),
+        host.settings.application.replication_factor,
     ));
     tasks.spawn(repair::run(
         Arc::clone(&app.incidents),

@@ -76,3 +76,15 @@ fn without_an_access_file_no_program_listens_beyond_loopback() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn a_program_with_one_scenario_rejects_the_name_of_another() -> Result<()> {
+    for program in ["link-health", "agent-monitor"] {
+        for (scenario, expected) in [("site-down", 2), (program, 0), ("", 0)] {
+            let mut command = Command::new(binary(program)?);
+            let output = command.arg("validate").env("SCENARIO", scenario).output()?;
+            ensure!(output.status.code() == Some(expected), "{output:?}");
+        }
+    }
+    Ok(())
+}
