@@ -22,11 +22,11 @@ require_sources() {
 }
 
 # Runs in the program's container, with the prefix as $0. As in compose.override.yaml, a variable with the prefix loses it. The
-# access file, which signing keys need, is not written yet.
+# access file, which signing keys and a public address need, is not written yet.
 # shellcheck disable=SC2016
 validate_in_container='
   for name in $(compgen -e -- "$0"); do export "${name#"$0"}=${!name}"; done
-  SCENARIO= SIGNING_KEYS= exec state-service validate --json'
+  LISTEN=127.0.0.1:0 SCENARIO= SIGNING_KEYS= exec state-service validate --json'
 
 # Prints a line for the installer's SETUP_OWN_PROGRAMS.
 validate_own_program() {

@@ -164,7 +164,7 @@ fn routes_of(settings: &NotifierSettings) -> Result<Routes> {
 /// Reads the files that the notifier reads at its start. Returns the id of the first application.
 async fn read_files(settings: &NotifierSettings) -> Result<String> {
     let config = settings.configs().remove(0);
-    Access::read(&config.access)?;
+    Access::for_listener(&config.access, config.listen)?;
     Registry::new(&config.registry)?;
     Dispatcher::new(&config)?;
     settings.heartbeat_url()?;

@@ -37,11 +37,11 @@ pub(crate) async fn run_all(settings: NotifierSettings, shutdown: Shutdown) -> R
     }
     let journal = leader::journal::settings(&config.kafka, &config.journal());
     config.kafka.tell_overwritten(&journal);
+    let access = Access::for_listener(&config.access, config.listen)?;
     let listener = common::http::server::listen(config.listen).await;
     let listener = listener.with_context(|| format!("cannot listen on {}", config.listen))?;
     let address = listener.local_addr()?;
     tracing::info!(%address, "listening");
-    let access = Access::read(&config.access)?;
     // The file can change while this notifier waits for Kafka.
     let routes_text = read_file(config);
     let (current, routes) = watch::channel(settings.routes()?);

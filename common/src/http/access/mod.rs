@@ -389,7 +389,8 @@ fn tell(file: &AccessFile, path: &Path) {
     );
     if file.instances.is_empty() && !file.anonymous.as_ref().is_some_and(Anonymous::may_forward) {
         tracing::warn!(
-            "the access file has no [instances]: instances cannot forward requests to each other"
+            "the access file has no [instances]: instances cannot forward requests to each other, and every \
+             writer of the reports topic can send commands"
         );
     }
 }
