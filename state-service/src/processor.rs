@@ -105,7 +105,7 @@ pub fn main<S: Service>() -> ExitCode {
     if invocation.command == Some(CliCommand::Validate) {
         let open =
             async |config: &Config<S>| server::validation::of_service(&config.common, S::NAME);
-        return invocation.validate(open);
+        return common::process::config::validation::run(invocation.args, open);
     }
     if invocation.command.is_none() {
         return invocation.serve::<Config<S>>(|config| &config.common.telemetry, run);

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser, ValueEnum, error::ErrorKind};
 use common::{
     http::server::raise_file_limit,
-    kafka::{certificates, topics::TopicNames},
+    kafka::certificates,
     process::{
         config::{Validate, installed, program, validation, with_short_help},
         logging, output,
@@ -88,7 +88,9 @@ impl Invocation {
         let code = match self.command {
             Some(CliCommand::Backtest) => backtest::main::<S>(&self.args),
             Some(CliCommand::Verify) => verify::main::<S>(self.args),
-            Some(CliCommand::Validate) => self.validate(server::validation::of_scenario::<S>),
+            Some(CliCommand::Validate) => {
+                validation::run(self.args, server::validation::of_scenario::<S>)
+            }
             Some(_) => self.run_offline::<RuleFlags<S>>(),
             None => self.serve::<ProgramSettings<S>>(
                 |settings| &settings.config.telemetry,
@@ -105,22 +107,6 @@ impl Invocation {
         };
         output::flush();
         code
-    }
-
-    /// Runs `validate`, and names what only a start can check. `open` reads the files, and returns the application id.
-    pub(crate) fn validate<C: clap::Args + Validate>(
-        self,
-        open: impl AsyncFnOnce(&C) -> anyhow::Result<String>,
-    ) -> ExitCode {
-        validation::run(self.args, async |settings: &C| {
-            let application_id = open(settings).await?;
-            let reports = TopicNames::of(&application_id).reports;
-            output::complain(format!(
-                "not checked without Kafka: if it has ACLs, the service needs DescribeConfigs on topic {reports}, and \
-                 AlterConfigs unless that topic has message.timestamp.type=LogAppendTime"
-            ));
-            Ok(application_id)
-        })
     }
 
     /// Runs one of the commands that all services have.

@@ -1,7 +1,10 @@
-//! Reads the files that a service reads at its start, for the command `validate`. Each function returns the application id.
+//! The command `validate`: reads the files that a service reads at its start, and names the defaults that an operator may have
+//! to prepare for. Each function returns the application id.
 
 use anyhow::Result;
-use common::{avro::registry::Registry, http::access::Access};
+use common::{
+    avro::registry::Registry, http::access::Access, kafka::topics::TopicNames, process::output,
+};
 use engine::scenario::general::Scenario;
 
 use crate::{
@@ -11,14 +14,16 @@ use crate::{
 
 /// `name` is the default application id.
 pub(crate) fn of_service(settings: &Common, name: &str) -> Result<String> {
-    Access::for_listener(&settings.access, settings.listen)?;
+    let access = Access::for_listener(&settings.access, settings.listen)?;
     Registry::new(&settings.registry)?;
-    Ok(settings
+    let application_id = settings
         .application
         .application_id
         .as_deref()
-        .unwrap_or(name)
-        .to_owned())
+        .unwrap_or(name);
+    note_access(settings, &access);
+    note_storage(settings, application_id);
+    Ok(application_id.to_owned())
 }
 
 pub(crate) async fn of_scenario<S: Scenario>(settings: &ProgramSettings<S>) -> Result<String> {
@@ -34,5 +39,33 @@ pub(crate) async fn of_scenario<S: Scenario>(settings: &ProgramSettings<S>) -> R
         application_id: config.application_id().to_owned(),
     };
     drop(keys.read()?);
-    of_service(&config.common(), S::name())
+    let application_id = of_service(&config.common(), S::name())?;
+    note("ids and reports get a hash in place of the query of a URL");
+    note("a mute without expires_in ends after a day");
+    Ok(application_id)
+}
+
+fn note_access(settings: &Common, access: &Access) {
+    if settings.access.access_file.is_none() {
+        note("without an access file, requests must name localhost or an IP address as their host");
+    }
+    if access.instance_token().is_some() {
+        note("the instances have a token, so commands count only if they come through the API");
+    }
+}
+
+fn note_storage(settings: &Common, application_id: &str) {
+    if settings.application.replication_factor < 1 {
+        note("new topics get three replicas, or as many as there are brokers");
+    }
+    let reports = TopicNames::of(application_id).reports;
+    note(&format!(
+        "if Kafka has ACLs, the service needs DescribeConfigs on topic {reports}, and AlterConfigs unless that topic has \
+         message.timestamp.type=LogAppendTime"
+    ));
+    note("stores and exports are private to the user who writes them");
+}
+
+fn note(text: &str) {
+    output::complain(format!("note: {text}"));
 }
