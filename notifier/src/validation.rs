@@ -72,7 +72,7 @@ impl Config {
             errors.push("--retry-pause: must be above 0 and at most --retry-pause-max".into());
         }
         if self.replication_factor == 0 || self.replication_factor < -1 {
-            errors.push("--replication-factor: at least 1, or -1 for the brokers' default".into());
+            errors.push("--replication-factor: at least 1, or -1 for up to three".into());
         }
         errors.extend(unknown_zone(&self.time_zone).map(|why| format!("--time-zone: {why}")));
         errors.extend(self.smtp.errors());

@@ -191,7 +191,7 @@ pub struct Config {
     /// Maximum delay between two attempts
     #[arg(long, env = "NOTIFIER_RETRY_PAUSE_MAX", value_name = "DURATION", default_value = "1m", value_parser = common::process::time::parse_duration, help_heading = "Mail")]
     pub retry_pause_max: Duration,
-    /// Replication factor of the notifier's topics when they are created; -1 is the brokers' default
+    /// Replication factor of the notifier's topics when they are created; -1 is three, or as many as there are brokers
     #[arg(
         long,
         env = "REPLICATION_FACTOR",
