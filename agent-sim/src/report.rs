@@ -236,17 +236,20 @@ mod tests {
 
     #[test]
     fn flags_become_check_fields() {
+        const NOW_MS: i64 = 1_700_000_005_000;
         let fields = |flags: &str| {
             let args = format!("report a CLEAR --agent b {flags}");
             let config = Config::try_parse_from(args.split_whitespace()).unwrap();
-            check_fields(&config, 5_000).map_err(|why| format!("{why:#}"))
+            check_fields(&config, NOW_MS).map_err(|why| format!("{why:#}"))
         };
         assert_eq!(fields(""), Ok(CheckFields::default()));
         assert_eq!(
-            fields("--check waf --began 4000 --valid-for 2s"),
-            Ok(CheckFields::named("waf").began_at(4_000).valid_until(7_000))
+            fields("--check waf --began 1700000004000 --valid-for 2s"),
+            Ok(CheckFields::named("waf")
+                .began_at(NOW_MS - 1_000)
+                .valid_until(NOW_MS + 2_000))
         );
-        let why = fields("--began 9000 --valid-for 2s").unwrap_err();
+        let why = fields("--began 1700000009000 --valid-for 2s").unwrap_err();
         assert!(why.contains("is before began_at_ms"), "{why}");
     }
 

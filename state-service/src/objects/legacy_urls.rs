@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, ensure};
 use common::{
     process::time::now_ms,
     schema::{
@@ -30,6 +30,8 @@ use super::ObjectService;
 
 /// Time between two looks for partitions that were not searched yet.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause after a move has failed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Number of rows that are read at once. Their partition cannot move during that time.
 const ROWS_AT_ONCE: usize = 20_000;
 /// Number of objects that are moved at the same time.
@@ -55,19 +57,24 @@ pub(crate) async fn run(objects: Arc<ObjectService>) {
         searched.retain(|partition| owned.contains(partition));
         for partition in &owned - &searched {
             match objects.move_urls_of(partition).await {
-                Ok(()) => _ = searched.insert(partition),
-                Err(error) => tracing::debug!(%error, partition, "not all URLs were moved"),
+                Ok(true) => _ = searched.insert(partition),
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::warn!(%error, partition, "cannot move an object to its new id, retrying");
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
             }
         }
     }
 }
 
 impl ObjectService {
-    async fn move_urls_of(&self, partition: u32) -> Result<()> {
+    /// Returns `false` if this instance has lost the partition before the end.
+    async fn move_urls_of(&self, partition: u32) -> Result<bool> {
         let mut next = Some(vec![OBJECT]);
         while let Some(from) = next {
             let ReadRoute::Local(task) = self.cluster.query.route_partition(partition) else {
-                return Err(anyhow!("the partition has moved"));
+                return Ok(false);
             };
             let search = tokio::task::spawn_blocking(move || find_urls(&task.store, &from));
             let found;
@@ -78,7 +85,7 @@ impl ObjectService {
                 .try_collect::<()>()
                 .await?;
         }
-        Ok(())
+        Ok(true)
     }
 
     /// The order matters: a silence or an override must be in force before the votes can raise an alarm, and only an alarm can be

@@ -132,6 +132,9 @@ impl SigningKeys {
     }
 
     /// Does a command at this time of the log need a signature, even if reports do not?
+    ///
+    /// Unstable: only for the crates of this workspace.
+    #[doc(hidden)]
     #[must_use]
     pub fn guards_commands_at(&self, now_ms: i64) -> bool {
         !self.instances.is_empty()
@@ -142,8 +145,11 @@ impl SigningKeys {
 
     /// A command needs the signature of an instance, which is returned.
     ///
+    /// Unstable: only for the crates of this workspace.
+    ///
     /// # Errors
     /// The signature is missing or wrong.
+    #[doc(hidden)]
     pub fn check_command(
         &self,
         value: &[u8],

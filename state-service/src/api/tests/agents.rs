@@ -67,7 +67,10 @@ async fn agents_are_listed_muted_and_withdrawn_at_any_instance() {
         column(&listed["agents"], "agent_id"),
         json!(["waf-1", "waf-9"])
     );
-    assert_eq!(agent(&listed, "waf-1")["mute"]["note"], "broken");
+    let mute = &agent(&listed, "waf-1")["mute"];
+    assert_eq!(mute["note"], "broken");
+    let in_a_day_ms = mute["set_at_ms"].as_i64().unwrap() + 86_400_000;
+    assert_eq!(mute["expires_at_ms"], in_a_day_ms);
 
     let withdrawal = json!({"agent": "waf-2", "operator": "ann"});
     assert_eq!(
