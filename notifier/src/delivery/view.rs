@@ -2,7 +2,11 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
-use common::schema::{Basis, Evidence, ObjectState, PER_SECOND, Severity, with_unit};
+use common::schema::{
+    Basis, Evidence, ObjectState, PER_SECOND, Severity,
+    urls::{has_query, hide_queries},
+    with_unit,
+};
 use itertools::Itertools as _;
 use jiff::{Timestamp, tz::TimeZone};
 use serde::Serialize;
@@ -409,7 +413,7 @@ impl ObjectData {
         });
         let about_agent = sentences(item, clock);
         Self {
-            object_id: one_line(&state.object_id),
+            object_id: one_line(&hide_queries(&state.object_id)),
             name: name(&state.object_id),
             key: key(config, item),
             labels: item.alert.iter().flat_map(|a| a.labels.clone()).collect(),
@@ -475,7 +479,7 @@ pub(super) fn link(config: &Config, item: &NoticeItem) -> Option<String> {
         Subject::Warning(warning) if warning.cause.kind.is_about_agent() => agents,
         Subject::Agent(_) => agents,
         Subject::Outage(_) | Subject::Warning(_) => base,
-        Subject::Object => page_of(&base, &item.state.object_id),
+        Subject::Object => page_of(&base, &hide_queries(&item.state.object_id)),
     })
 }
 
@@ -519,6 +523,9 @@ fn agents(state: &ObjectState, votes: (Option<usize>, usize)) -> Option<String> 
 
 fn reason(item: &NoticeItem) -> &'static str {
     match item.state.basis {
+        _ if item.state.verdict == DELETED && has_query(&item.state.object_id) => {
+            "it has moved to a new id, which hides the query of its URL"
+        }
         _ if item.state.verdict == DELETED => "an operator has deleted it",
         _ if item.state.verdict == STATE_LOST => {
             "the state service has lost this alarm, so check whether the problem continues"
@@ -546,7 +553,10 @@ pub(super) fn sentences(item: &NoticeItem, clock: &ZonedClock) -> Vec<String> {
 
 /// Shows the evidence as in `http-flood 48,000/s`.
 fn evidence(evidence: &Evidence, amount: impl Fn(i64) -> String) -> Option<String> {
-    let kind = evidence.kind.as_deref().map(one_line);
+    let kind = evidence
+        .kind
+        .as_deref()
+        .map(|kind| one_line(&hide_queries(kind)));
     let rate = evidence.peak_rate.map(amount);
     let parts = [kind, rate].into_iter().flatten().join(" ");
     (!parts.is_empty()).then_some(parts)
@@ -559,7 +569,7 @@ fn name(object_id: &str) -> String {
     }
     match idna::domain_to_unicode(object_id) {
         (name, Ok(())) if object_id.contains("xn--") && !object_id.contains('/') => one_line(&name),
-        _ => one_line(object_id),
+        _ => one_line(&hide_queries(object_id)),
     }
 }
 

@@ -26,7 +26,7 @@ use std::{
     sync::Arc,
 };
 
-use common::schema::ObjectState;
+use common::schema::{ObjectState, urls::has_query};
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
@@ -428,7 +428,14 @@ impl NotificationPolicy {
     /// Takes the deletion of an object at the time `deleted_ms`, which ends its incident.
     pub(crate) fn deleted(&mut self, object_id: &str, deleted_ms: i64, now_ms: i64) {
         self.reconciliation.forget(object_id);
-        if let Some(object) = self.objects.get(object_id) {
+        if let Some(object) = self.objects.get_mut(object_id) {
+            // An object whose id shows a query has only moved to a new id, where its alarm continues. Pagers and webhooks
+            // need the end of their alert, but people would take it for an all-clear.
+            if has_query(object_id) && object.tracked.level() == Level::Alarm {
+                object
+                    .told
+                    .retain(|(to, _)| !self.routes.kind(to).is_for_people());
+            }
             let scenario = &object.tracked.state.scenario;
             let mut state = normal_state(object_id, scenario, DELETED, deleted_ms);
             state.unit.clone_from(&object.tracked.state.unit);

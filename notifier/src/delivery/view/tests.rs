@@ -165,3 +165,19 @@ fn the_manual_lists_all_variables() {
     let listed: BTreeSet<String> = listed.map(|name| name.replace("[]", "")).collect();
     assert_eq!(listed, found);
 }
+
+/// The states topic and the journal can have such ids.
+#[test]
+fn the_query_in_an_id_is_not_shown() {
+    let config = crate::delivery::mail::tests::config();
+    let state = State {
+        object_id: "shop.example/up?key=secret".to_owned(),
+        ..crate::delivery::mail::tests::state()
+    };
+    let notice = crate::delivery::mail::tests::notice(vec![state]);
+    let shown = serde_json::to_string(&TemplateData::of(&config, &notice)).unwrap();
+    assert!(
+        shown.contains("up?~") && !shown.contains("secret"),
+        "{shown}"
+    );
+}

@@ -386,6 +386,23 @@ fn an_alarm_whose_verdict_changes_is_told() {
     }
 }
 
+#[test]
+fn only_a_webhook_gets_the_end_of_an_alarm_that_has_moved_to_a_new_id() {
+    let url = "shop.example/up?key=k7";
+    for (recipient, ends) in [
+        ("ops@example.com", 0),
+        ("webhook+http://hook.example.com", 1),
+    ] {
+        let mut world = World::new(&OPS.replace("ops@example.com", recipient));
+        world.verdict(url, "UNDER_ATTACK");
+        world.until(100);
+        world.policy.deleted(url, world.now_ms, world.now_ms);
+        world.until(1_000);
+        let deletions = world.log.iter().filter(|line| line.contains("DELETED"));
+        assert_eq!(deletions.count(), ends, "{:?}", world.log);
+    }
+}
+
 /// No notifier was running when the object was deleted and attacked again.
 #[test]
 fn an_attack_after_a_deletion_is_told() {
