@@ -1,7 +1,7 @@
 # Three instances of the state service and two notifiers, for an existing Kafka and schema registry.
 # Set the images and the settings below. Then, in the root of the repository:
 #
-#   scripts/new-logins.sh logins
+#   scripts/new-logins.sh logins AGENT...
 #   kubectl apply -f deploy/kubernetes/namespace.yaml
 #   kubectl -n shared-state create secret generic shared-state-files --from-file=logins
 #   kubectl apply -k deploy/kubernetes

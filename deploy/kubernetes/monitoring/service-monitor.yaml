@@ -10,4 +10,4 @@ spec:
     - port: http
       interval: 15s
       authorization:
-        credentials: { name: shared-state-files, key: prometheus.token }
+        credentials: { name: shared-state-files, key: metrics.token }

@@ -38,6 +38,8 @@ use file::{AccessFile, FileStamp};
 
 /// Requests to these paths need no login, so that load balancers and orchestrators can check the health.
 pub(super) const OPEN: [&str; 2] = ["/livez", "/readyz"];
+/// The explanation of a response 401.
+const LOG_IN: &str = "log in, or send a valid token";
 /// Number of passwords that are checked at the same time. Each check takes a processor for about 50 ms.
 const CHECKS: usize = 1;
 /// Maximum number of requests from one address whose passwords wait for a check. Otherwise, a client that guesses
@@ -546,27 +548,26 @@ pub async fn refuse(
             let why = "too many logins from this address wait for their check";
             return Some(Problem::unavailable(why).into_response());
         }
-        Err(AuthError::Unknown) => return Some(ask_for_login()),
+        Err(AuthError::Unknown) => return Some(ask_for_login(LOG_IN)),
         Err(AuthError::UnknownHost) => {
             let why = "without a login, use localhost or an IP address, or add this host name to `hosts` in the table \
                        [anonymous] of the access file";
             return Some(match access.has_logins() {
-                true => ask_for_login(),
+                true => ask_for_login(why),
                 false => Problem::new(StatusCode::FORBIDDEN, why).into_response(),
             });
         }
     };
     let why = refusal(&caller, request, internal);
     if why.is_some() && caller.name.is_none() && caller.roles != Roles::ALL && access.has_logins() {
-        return Some(ask_for_login());
+        return Some(ask_for_login(LOG_IN));
     }
     request.extensions_mut().insert(caller);
     why.map(|why| Problem::new(StatusCode::FORBIDDEN, why).into_response())
 }
 
 /// The response 401, after which a browser asks for a password.
-fn ask_for_login() -> Response {
-    let why = "log in, or send a valid token";
+fn ask_for_login(why: &'static str) -> Response {
     let mut response = Problem::new(StatusCode::UNAUTHORIZED, why).into_response();
     let basic = HeaderValue::from_static("Basic realm=\"shared-state\", charset=\"UTF-8\"");
     response
