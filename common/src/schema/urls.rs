@@ -64,7 +64,7 @@ fn query_in(word: &str) -> Option<Range<usize>> {
     // The punctuation of a sentence must not change the hash.
     let url = word.trim_end_matches(['.', ',', ':', ';', '!', '?', ')', ']', '\'']);
     let (address, query) = url.split_once('?')?;
-    let has_host = !address.is_empty() && !address.starts_with('/');
+    let has_host = address.contains(char::is_alphanumeric) && !address.starts_with('/');
     let is_url = has_host && (address.contains(['/', '.']) || query.contains('='));
     (is_url && !is_hash(query)).then_some(address.len() + 1..url.len())
 }
@@ -115,7 +115,7 @@ mod tests {
             "is a.example up?",
             "why?not",
             "GET /?id=1",
-            "?a=1",
+            "=?a=1",
             "ü?",
         ] {
             assert!(!has_query(text), "{text}");
