@@ -63,6 +63,7 @@ fn without_an_access_file_no_program_listens_beyond_loopback() -> Result<()> {
                 .args(command)
                 .args(["--listen", "0.0.0.0:0"])
                 .env("SMTP_URL", "smtp://127.0.0.1")
+                .env("NOTIFIER_FROM", "alerts@example.com")
                 .env("NOTIFIER_TO", "ann@example.com")
                 .env("NOTIFIER_SERVICE_URL", "http://127.0.0.1")
                 .output()?;
