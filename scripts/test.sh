@@ -67,13 +67,10 @@ named+=(
 guarantees="($(printf 'test(=%s) | ' "${named[@]}")none())"
 # These need a browser or Prometheus, so `make test-operations` runs them.
 with_other_tools='test(/^(page|integrations::recipes)::/)'
-# Only programs of earlier releases use the engine's module `compat`.
-of_later_crates="$(printf 'package(%s) | ' "${later_crates[@]}")package(engine) & test(/^compat::/)"
+of_later_crates="$(printf 'package(%s) | ' "${later_crates[@]}")none()"
 of_servers='package(faults) & test(/^tests::/) | package(test-servers) & (kind(test) | test(/^registry::/))'
-# The crates in tests/releases have copies of the example scenarios, whose property tests repeat those of the originals.
+# The crate in tests/releases has copies of the example scenarios, whose property tests repeat those of the originals.
 repeated='package(release-*) & test(/_decides_in_random_histories$/)'
-# The twin tests also run `verify` on random histories.
-repeated+=' | test(/verifier::tests::what_(checks_and_forgetting|a_majority|a_scenario_that_looks_at_the_time|mutes_and_withdrawals)_publish(es)?_is_right$/)'
 
 # Some unit tests wait for a mock of Kafka. With more threads than cores, other tests run during these waits.
 unit_tests() { NEXTEST_TEST_THREADS=${RUST_TEST_THREADS:-$((${2:-3} * cores))} run_tests "($1) - binary(end_to_end)" "${workspace[@]}"; }
@@ -184,7 +181,7 @@ if [ "$scope" != operations ]; then
   stage "guarantees, list, README and tutorial, on real servers" test_guarantees "not $with_other_tools"
 fi
 if [ "$scope" = quick ]; then exit 0; fi
-stage "unit tests of the bench, the soak and the programs of earlier releases" unit_tests "($of_later_crates) - ($repeated)"
+stage "unit tests of the bench, the soak and the programs of release 0.9" unit_tests "($of_later_crates) - ($repeated)"
 stage "page, monitors, snapshots, services, watchdog, registries, installation and manifests, on real servers" \
   test_operations "$guarantees & $with_other_tools | default()"
 stage "lints of the benchmarks" cargo check --locked -p microbench --benches

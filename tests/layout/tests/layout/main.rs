@@ -9,19 +9,6 @@ use std::{
     path::Path,
 };
 
-mod stability;
-
-/// The crates that programs of users can depend on.
-const LIBRARIES: [&str; 7] = [
-    "common",
-    "engine",
-    "state-service",
-    "notifier",
-    "agent-sim",
-    "scenarios/site-attack",
-    "scenarios/from-file",
-];
-
 /// The layers of each crate, lowest first. A layer is a module with its submodules, except those that are layers too.
 const LAYERS: &[(&str, &[&str])] = &[
     ("common", &["process", "avro", "schema", "kafka", "http"]),
@@ -88,7 +75,13 @@ const LAYERS: &[(&str, &[&str])] = &[
             "watch",
             "config",
             "api",
+            "copier",
             "server",
+            "offline",
+            "dead_letters",
+            "snapshot",
+            "verify",
+            "backtest",
             "cli",
             "processor",
         ],
@@ -114,19 +107,11 @@ fn imports_point_down() {
         let mut checked = 0;
         for (module, code) in modules(name) {
             // These assemble the layers.
-            if ["lib", "main", "compat"]
-                .iter()
-                .any(|top| is_within(&module, top))
-            {
+            if ["lib", "main"].iter().any(|top| is_within(&module, top)) {
                 continue;
             }
             let is_pure = *name == "engine" && !is_within(&module, "runtime");
-            // `compat::in_…` has the former names of a module's own items.
-            let imports = imports(&module, &code);
-            for import in imports
-                .iter()
-                .filter(|path| !path.starts_with("compat::in_"))
-            {
+            for import in &imports(&module, &code) {
                 checked += 1;
                 let why = match (layer_of(&module), layer_of(import)) {
                     (None, _) => "it is in no layer",
@@ -147,11 +132,6 @@ fn imports_point_down() {
 
 #[test]
 fn the_runtime_knows_no_votes() {
-    // The variant `Destination::Incidents` is public, so it keeps its name.
-    const EXCEPTIONS: [&str; 2] = [
-        "runtime::task::epoch: Incidents,",
-        "runtime::task::epoch: pub const ARCHIVE: Self = Self::Incidents;",
-    ];
     let mut found = Vec::new();
     for (module, code) in modules("engine") {
         for line in code.lines().filter(|_| is_within(&module, "runtime")) {
@@ -164,7 +144,7 @@ fn the_runtime_knows_no_votes() {
             }
         }
     }
-    assert_eq!(found, EXCEPTIONS);
+    assert!(found.is_empty(), "{found:#?}");
 }
 
 /// If the methods of a struct are in many files, any of these files may change any field.
@@ -208,58 +188,6 @@ fn the_functions_of_hooks_are_short() {
     assert!(lengths.len() > 100, "{lengths:#?}");
     lengths.retain(|_, length| *length > MAX_LINES);
     assert_eq!(lengths, BTreeMap::new());
-}
-
-/// Programs may list all variants or fields of such a type, so that a new one would break them.
-#[test]
-fn new_public_types_can_grow() {
-    let mut found = BTreeSet::new();
-    for name in LIBRARIES {
-        for code in modules(name).values() {
-            found.extend(exhaustive_types(code).map(|one| format!("{name}::{one}")));
-        }
-    }
-    for released in include_str!("exhaustive-types.txt").lines() {
-        found.remove(released);
-    }
-    assert!(found.is_empty(), "add #[non_exhaustive] to {found:#?}");
-}
-
-#[test]
-fn exhaustive_types_are_found() {
-    let code = [
-        "pub enum A {\n    One,\n}",
-        "#[non_exhaustive]\n#[derive(Debug)]\npub enum B {\n    One,\n}",
-        "pub struct C<T> {\n    #[serde(default)]\n    pub a: T,\n}",
-        "pub struct D {\n    pub a: u8,\n    pub(crate) b: u8,\n}",
-        "pub struct E(pub u8);\n\npub struct F(u8);\n\npub(crate) enum G {}",
-    ]
-    .join("\n\n");
-    assert_eq!(Vec::from_iter(exhaustive_types(&code)), ["A", "C", "E"]);
-}
-
-/// The public enums, and the structs with only public fields, that lack `#[non_exhaustive]`.
-fn exhaustive_types(code: &str) -> impl Iterator<Item = &str> {
-    let starts = code
-        .match_indices("pub enum ")
-        .chain(code.match_indices("pub struct "));
-    starts.filter_map(|(at, kind)| {
-        let (attributes, rest) = (
-            code[..at].rsplit(['}', ';']).next()?,
-            &code[at + kind.len()..],
-        );
-        let mut lines = rest.lines().map(str::trim);
-        let head = lines.next()?;
-        let is_exhaustive = if head.ends_with(';') {
-            head.contains("(pub ")
-        } else {
-            let is_field = |line: &&str| line.contains(": ") && !line.contains('"');
-            let mut fields = lines.take_while(|line| *line != "}").filter(is_field);
-            kind == "pub enum " || fields.all(|field| field.starts_with("pub "))
-        };
-        let name = head.split([' ', '<', '(']).next()?;
-        (is_exhaustive && !attributes.contains("#[non_exhaustive]")).then_some(name)
-    })
 }
 
 fn is_within(path: &str, module: &str) -> bool {
