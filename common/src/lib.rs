@@ -11,14 +11,11 @@
 //! | [`http`] | The HTTP server, and access control. |
 
 pub mod avro;
-mod compat;
 pub mod http;
 pub mod kafka;
 pub mod process;
 pub mod schema;
 
-#[doc(hidden)]
-pub use compat::*;
 pub use process::time::now_ms;
 
 /// The release of shared-state. Programs, metrics, the API and the packages all take their version from here.

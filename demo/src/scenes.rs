@@ -1,7 +1,7 @@
 //! The scenes of the demo. Each step checks what it shows. The first step that fails ends the demo.
 
 use anyhow::{Result, ensure};
-use common::schema::{Basis, State, UNDETERMINED};
+use common::schema::{Basis, ObjectState, UNDETERMINED};
 use test_servers::mail::Message;
 
 use crate::cast::{AGENTS, BLOG, Cast, NEWS, SHOP, SITES};
@@ -82,7 +82,7 @@ async fn reports_flow(app: &Application, cast: &mut Cast, narrator: &mut Narrato
 async fn counts(apis: &[Api; 2]) -> Result<[f64; 2]> {
     let processed = async |api: &Api| {
         let metrics = api.metrics().await?;
-        anyhow::Ok(metrics.sum("records_processed_total", &[]))
+        anyhow::Ok(metrics.sum("shared_state_records_processed_total", &[]))
     };
     Ok([processed(&apis[0]).await?, processed(&apis[1]).await?])
 }
@@ -97,7 +97,7 @@ async fn one_agent_is_outvoted(cast: &Cast, narrator: &mut Narrator) -> Result<(
     Ok(())
 }
 
-fn is_outvoted(state: &State) -> bool {
+fn is_outvoted(state: &ObjectState) -> bool {
     state.verdict == CLEAR && state.votes.iter().any(|vote| vote.verdict == UNDER_ATTACK)
 }
 
@@ -111,16 +111,16 @@ async fn the_attack(app: &Application, cast: &mut Cast, narrator: &mut Narrator)
 }
 
 /// Waits until the votes of the agents give the shop this verdict.
-async fn turns(api: &Api, narrator: &Narrator, verdict: &str) -> Result<State> {
+async fn turns(api: &Api, narrator: &Narrator, verdict: &str) -> Result<ObjectState> {
     let what = format!("the vote turns: {SHOP} is {verdict}");
     let look = async || api.state(SHOP).await;
-    let wanted = |state: &State| state.verdict == verdict && state.basis == Basis::Votes;
+    let wanted = |state: &ObjectState| state.verdict == verdict && state.basis == Basis::Votes;
     narrator
         .step(&what, until(&what, TIMEOUT, look, wanted))
         .await
 }
 
-fn votes(state: &State) -> String {
+fn votes(state: &ObjectState) -> String {
     let votes = state.votes.iter();
     let votes: Vec<_> = votes
         .map(|v| format!("{} {}", v.agent_id, v.verdict))

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
-use common::schema::{State, Vote};
+use common::schema::{ObjectState, Vote};
 
 use crate::cast::{AGENTS, Cast, SHOP};
 use crate::narrator::{Narrator, seconds};
@@ -113,8 +113,8 @@ pub(crate) async fn same_at_both([a, b]: &[Api; 2]) -> Result<()> {
 
 /// Checks that `after` is the same state as `before`. Votes may be newer, because agents keep reporting, but none may
 /// be older or missing.
-fn goes_on(before: &State, after: &State) -> Result<()> {
-    let without_votes = |state: &State| State {
+fn goes_on(before: &ObjectState, after: &ObjectState) -> Result<()> {
+    let without_votes = |state: &ObjectState| ObjectState {
         votes: Vec::new(),
         ..state.clone()
     };
@@ -142,5 +142,5 @@ async fn agreement(api: &Api) -> Result<()> {
 
 async fn processed(api: &Api) -> Result<f64> {
     let metrics = api.metrics().await?;
-    Ok(metrics.sum("records_processed_total", &[]))
+    Ok(metrics.sum("shared_state_records_processed_total", &[]))
 }

@@ -85,7 +85,6 @@
 //!
 //! [`runtime`] is the implementation. Authors of scenarios do not need it.
 
-mod compat;
 #[doc(hidden)]
 pub mod metrics;
 pub mod runtime;
@@ -99,9 +98,6 @@ pub use {runtime::service, voting::scenario};
 // What scenarios and services need for their reports, settings and tests, so that they can depend on this crate and on
 // `state-service` alone. With serde's macros, add `#[serde(crate = "engine::serde")]`.
 pub use {clap, common::schema, humantime, serde};
-
-#[doc(hidden)]
-pub use compat::*;
 
 #[cfg(test)]
 mod tests;

@@ -3,22 +3,20 @@
 use common::process::metrics::{Metric, MetricKind};
 
 macro_rules! metrics {
-    ($($constant:ident = $kind:ident $name:literal, $help:literal $(, $former:ident($($old:literal),+))?;)+) => {
+    ($($constant:ident = $kind:ident $name:literal, $help:literal;)+) => {
         $(#[doc = $help] pub(crate) const $constant: &str = $name;)+
         /// All metrics of the engine.
         pub const METRICS: &[Metric] = &[
-            $(Metric::new($name, MetricKind::$kind, $help)$(.$former($($old),+))?),+
+            $(Metric::new($name, MetricKind::$kind, $help)),+
         ];
     };
 }
 
 metrics! {
     RECORDS_CONSUMED = Counter "shared_state_records_consumed_total",
-        "Records read from the source topic",
-        formerly("records_consumed_total");
+        "Records read from the source topic";
     RECORDS_PROCESSED = Counter "shared_state_records_processed_total",
-        "Records of the source topic whose results are committed",
-        formerly("records_processed_total");
+        "Records of the source topic whose results are committed";
     SOURCE_LAG = Gauge "shared_state_source_lag_records",
         "Records of a source partition that its task has not processed yet, by partition";
     DELETED_RECORDS = Counter "shared_state_deleted_records_total",
@@ -28,14 +26,11 @@ metrics! {
     OUTPUTS_REPAIRED = Counter "shared_state_outputs_repaired_total",
         "Objects for which the states topic differed from the store, because Kafka had lost records";
     MISROUTED_RECORDS = Counter "shared_state_misrouted_records_total",
-        "Records that were sent on because their key belongs to another partition",
-        formerly("misrouted_records_total");
+        "Records that were sent on because their key belongs to another partition";
     DEAD_LETTERS = Counter "shared_state_dead_letters_total",
-        "Records that could not be processed and went to the dead letters, by reason",
-        formerly("dead_letters_total");
+        "Records that could not be processed and went to the dead letters, by reason";
     REPORTS_IGNORED = Counter "shared_state_reports_ignored_total",
-        "Reports without effect, by reason: repeated, outdated (the agent's latest report is newer) or late (older than --freshness)",
-        formerly_with("reports_ignored_total", "reason", "why");
+        "Reports without effect, by reason: repeated, outdated (the agent's latest report is newer) or late (older than --freshness)";
     SIGNATURE_FAILURES = Counter "shared_state_signature_failures_total",
         "Records that went to the dead letters because their signature was missing or wrong, or had been used before";
     VOTES_EXPIRED = Counter "shared_state_votes_expired_total",
@@ -43,52 +38,37 @@ metrics! {
     OBJECTS_FORGOTTEN = Counter "shared_state_objects_forgotten_total",
         "Objects that were removed because they had been idle for --forget-after";
     TRANSITIONS = Counter "shared_state_transitions_total",
-        "Published changes of the state of an object",
-        formerly("transitions_total");
+        "Published changes of the state of an object";
     TIMERS_FIRED = Counter "shared_state_timers_fired_total",
-        "Timers that came due",
-        formerly("timers_fired_total");
+        "Timers that came due";
     TIMER_PANICS = Counter "shared_state_timer_panics_total",
         "Timers at which the code of the scenario or the service has panicked";
     COMMITS = Counter "shared_state_commits_total",
-        "Transactions, by outcome: committed, aborted, lost (the outcome is unknown) or failed",
-        formerly("commits_total");
+        "Transactions, by outcome: committed, aborted, lost (the outcome is unknown) or failed";
     COMMIT_SECONDS = Histogram "shared_state_commit_seconds",
-        "Time of a transaction, from its first record until its rows can be read",
-        formerly("commit_seconds");
+        "Time of a transaction, from its first record until its rows can be read";
     TASKS_RUNNING = Gauge "shared_state_tasks_running",
-        "Partitions that this instance processes",
-        formerly("tasks_running");
+        "Partitions that this instance processes";
     GROUP_MEMBERS = Gauge "shared_state_unexpected_group_members",
-        "Consumers in the application's consumer group, which must be empty: they can move its offsets",
-        formerly("strangers_in_group");
+        "Consumers in the application's consumer group, which must be empty: they can move its offsets";
     STORES_DISCARDED = Counter "shared_state_stores_discarded_total",
-        "Stores that were set aside and restored from the changelog, by reason",
-        formerly("stores_set_aside_total");
+        "Stores that were set aside and restored from the changelog, by reason";
     DIGEST_MISMATCHES = Counter "shared_state_digest_mismatches_total",
-        "Stores whose rows differ from those of their active task or of their changelog",
-        formerly("digest_mismatches_total");
+        "Stores whose rows differ from those of their active task or of their changelog";
     RESTORED_RECORDS = Counter "shared_state_restored_records_total",
-        "Changelog records read to complete the store of a task",
-        formerly("restored_records_total");
+        "Changelog records read to complete the store of a task";
     STANDBY_RECORDS = Counter "shared_state_standby_records_total",
-        "Changelog records read to keep standbys up to date",
-        formerly("followed_records_total");
+        "Changelog records read to keep standbys up to date";
     RESTORE_TABLES = Counter "shared_state_restore_tables_total",
-        "Tables (SST files) that restores have written",
-        formerly("restore_tables_total");
+        "Tables (SST files) that restores have written";
     RESTORE_REMAINING_RECORDS = Gauge "shared_state_restore_remaining_records",
-        "Changelog records that a store still lacks before its task can start, by partition",
-        formerly("restore_remaining_records");
+        "Changelog records that a store still lacks before its task can start, by partition";
     RESTORE_REMAINING_SECONDS = Gauge "shared_state_restore_remaining_seconds",
-        "Estimated time until a store is complete, by partition; NaN if it cannot be estimated",
-        formerly("restore_left_seconds");
+        "Estimated time until a store is complete, by partition; NaN if it cannot be estimated";
     RESTORE_RATE = Gauge "shared_state_restore_records_per_second",
-        "Changelog records that a restore reads in a second, by partition",
-        formerly("restore_records_per_second");
+        "Changelog records that a restore reads in a second, by partition";
     STANDBY_LAG = Gauge "shared_state_standby_lag_records",
-        "Changelog records that a standby lacks, by partition",
-        formerly("standby_lag_records");
+        "Changelog records that a standby lacks, by partition";
 }
 
 /// What an epoch adds to each counter. The counts belong to the epoch's outputs. So they reach the metrics with its commit,

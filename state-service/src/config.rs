@@ -23,7 +23,7 @@ use engine::{runtime::kafka::transactional::transactional, scenario::general::Sc
 use crate::{
     agents::{keys, list::AgentRules},
     hooks::{Hooks, parse_proxy, parse_sites},
-    incidents::rules::{RuleFlags, as_ms, parse_lifetime},
+    incidents::rules::{RuleFlags, as_ms},
 };
 
 /// Turns the reports of agents into one trusted state per object, and serves a REST API from any instance
@@ -31,217 +31,53 @@ use crate::{
 /// Start any number of instances with the same application id. They share the partitions, and take over from each other.
 /// Every flag can also be set by its environment variable, or in a TOML file under its own name (`quorum = 3`). Flags override
 /// the environment, which overrides the file.
-#[derive(Debug, Clone, Parser)]
+#[derive(Debug, Parser)]
 #[command(name = program(), version = common::RELEASE)]
 // clap names a group after its struct. Without this, a scenario with a settings struct `Config` would have the same
 // group twice.
 #[group(skip)]
 pub struct Config<S: Scenario> {
-    /// TOML file with settings
-    #[arg(long, env = "CONFIG", value_name = "FILE")]
-    pub config: Option<PathBuf>,
-    /// Address to serve HTTP on; port 0 picks a free port
-    #[arg(
-        long,
-        env = "LISTEN",
-        value_name = "ADDRESS:PORT",
-        default_value = "127.0.0.1:8080",
-        value_parser = server::listen_address
-    )]
-    pub listen: SocketAddr,
-    /// URL or host:port by which the other instances reach this one; default: the address in --listen, or if that is 0.0.0.0,
-    /// the address from which this machine reaches Kafka
-    #[arg(long, env = "ADVERTISE", value_name = "URL")]
-    pub advertise: Option<String>,
-    /// Keep accepting connections for this long after SIGTERM, so that load balancers can notice the shutdown; a lone instance
-    /// exits immediately
-    #[arg(long, env = "ACCEPT_AFTER_STOP", value_name = "DURATION", default_value = "5s", value_parser = common::process::time::parse_duration)]
-    pub accept_after_stop: Duration,
+    #[command(flatten)]
+    pub(crate) common: Common,
+    #[command(flatten, next_help_heading = "Vote")]
+    pub(crate) rules: RuleFlags<S>,
     /// How far an agent's clock may be ahead; later reports become dead letters
-    #[arg(long, env = "MAX_SKEW", value_name = "DURATION", default_value = "10s", value_parser = common::process::time::parse_duration)]
-    pub max_skew: Duration,
-    /// An incident is over when its object has been normal for this time; a shorter pause belongs to the incident
-    #[arg(long, env = "INCIDENT_ENDS_AFTER", value_name = "DURATION", default_value = "1m", value_parser = common::process::time::parse_duration)]
-    pub incident_ends_after: Duration,
-    /// A report with valid_until_ms counts for at most this time
-    #[arg(long, env = "MAX_VALIDITY", value_name = "DURATION", default_value = "7d", value_parser = parse_lifetime)]
-    pub max_validity: Duration,
-    /// Remove an object that has had no fresh vote, override, silence or open incident for this time; default: as in the
-    /// scenario's file, or never
-    #[arg(long, env = "FORGET_AFTER", value_name = "DURATION", value_parser = parse_lifetime)]
-    pub forget_after: Option<Duration>,
+    #[arg(long, env = "MAX_SKEW", help_heading = "Agents", value_name = "DURATION", default_value = "10s", value_parser = common::process::time::parse_duration)]
+    pub(crate) max_skew: Duration,
     /// Comma-separated URLs of the notifiers; the page then shows pending emails
     #[arg(
         long = "notifier-url",
-        env = "NOTIFIER_URL",
+        env = "NOTIFIER_URL", help_heading = "Page",
         value_name = "URL",
         value_delimiter = ',',
         // A URL can have a password.
         hide_env_values = true
     )]
-    pub notifier_urls: Vec<String>,
+    pub(crate) notifier_urls: Vec<String>,
     /// TOML file that turns a tool's webhook into reports; NAME.toml is served at /v1/hooks/NAME; repeatable
     #[arg(
         long = "mapping",
         env = "MAPPING",
+        help_heading = "Agents",
         value_name = "FILE",
         value_delimiter = ','
     )]
-    pub mappings: Vec<PathBuf>,
+    pub(crate) mappings: Vec<PathBuf>,
     /// An agent that must report at least this often, such as waf-1=5m; the page, the metrics and the notifier warn if it is
     /// silent or disagrees; repeatable
-    #[arg(long = "expect-agent", env = "EXPECT_AGENT", value_name = "AGENT=DURATION", value_delimiter = ',', value_parser = parse_expected)]
-    pub expected_agents: Vec<(String, Duration)>,
+    #[arg(long = "expect-agent", env = "EXPECT_AGENT", help_heading = "Agents", value_name = "AGENT=DURATION", value_delimiter = ',', value_parser = parse_expected)]
+    pub(crate) expected_agents: Vec<(String, Duration)>,
     /// An agent disagrees if it has been alone in this many alarms for one freshness, or for 5 minutes
-    #[arg(long, env = "DISAGREES_AT", value_name = "ALARMS", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
-    pub disagrees_at: u64,
+    #[arg(long, env = "DISAGREES_AT", help_heading = "Agents", value_name = "ALARMS", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) disagrees_at: u64,
     /// TOML file with the key of each agent that writes to Kafka; with it, reports count only if they are signed
-    #[arg(long, env = "SIGNING_KEYS", value_name = "FILE")]
-    pub signing_keys: Option<PathBuf>,
-    /// Who may do what
-    #[command(flatten)]
-    pub access: access::AccessArgs,
-    /// Settings of the application and its engine
-    #[command(flatten)]
-    pub application: engine::runtime::instance::config::InstanceArgs,
-    /// Settings of the Kafka clients
-    #[command(flatten)]
-    pub kafka: kafka::KafkaArgs,
-    /// Settings of the client of the schema registry
-    #[command(flatten)]
-    pub registry: registry::RegistryArgs,
-    /// Settings of the scenario
-    #[command(flatten)]
-    pub rules: S::Rules,
-    /// Settings of the logs
-    #[command(flatten)]
-    pub telemetry: logging::LogArgs,
-}
-
-/// The settings that a service has even if it does not vote. [`Config`] has the same fields itself, because programs use
-/// them there.
-#[derive(Debug, Clone, clap::Args)]
-#[group(skip)]
-pub struct Common {
-    /// TOML file with settings
-    #[arg(long, env = "CONFIG", value_name = "FILE")]
-    pub config: Option<PathBuf>,
-    /// Address to serve HTTP on; port 0 picks a free port
     #[arg(
         long,
-        env = "LISTEN",
-        value_name = "ADDRESS:PORT",
-        default_value = "127.0.0.1:8080",
-        value_parser = server::listen_address
+        env = "SIGNING_KEYS",
+        help_heading = "Agents",
+        value_name = "FILE"
     )]
-    pub listen: SocketAddr,
-    /// URL or host:port by which the other instances reach this one; default: the address in --listen, or if that is 0.0.0.0,
-    /// the address from which this machine reaches Kafka
-    #[arg(long, env = "ADVERTISE", value_name = "URL")]
-    pub advertise: Option<String>,
-    /// Keep accepting connections for this long after SIGTERM, so that load balancers can notice the shutdown; a lone instance
-    /// exits immediately
-    #[arg(long, env = "ACCEPT_AFTER_STOP", value_name = "DURATION", default_value = "5s", value_parser = common::process::time::parse_duration)]
-    pub accept_after_stop: Duration,
-    /// Who may do what
-    #[command(flatten)]
-    pub access: access::AccessArgs,
-    /// Settings of the application and its engine
-    #[command(flatten)]
-    pub application: engine::runtime::instance::config::InstanceArgs,
-    /// Settings of the Kafka clients
-    #[command(flatten)]
-    pub kafka: kafka::KafkaArgs,
-    /// Settings of the client of the schema registry
-    #[command(flatten)]
-    pub registry: registry::RegistryArgs,
-    /// Settings of the logs
-    #[command(flatten)]
-    pub telemetry: logging::LogArgs,
-}
-
-impl<S: Scenario> Config<S> {
-    /// The settings without those that only scenarios have.
-    pub(crate) fn common(&self) -> Common {
-        Common {
-            config: self.config.clone(),
-            listen: self.listen,
-            advertise: self.advertise.clone(),
-            accept_after_stop: self.accept_after_stop,
-            access: self.access.clone(),
-            application: self.application.clone(),
-            kafka: self.kafka.clone(),
-            registry: self.registry.clone(),
-            telemetry: self.telemetry.clone(),
-        }
-    }
-
-    /// The settings that decide about states.
-    pub(crate) fn rule_flags(&self) -> RuleFlags<S> {
-        RuleFlags {
-            incident_ends_after: self.incident_ends_after,
-            max_validity: self.max_validity,
-            forget_after: self.forget_after,
-            scenario: self.rules.clone(),
-        }
-    }
-
-    /// Reads the files of `--mapping`. Returns one sentence for each file with a mistake.
-    pub(crate) fn read_mappings(&self) -> Result<Hooks, Vec<String>> {
-        Hooks::read::<S::Verdict>(&self.mappings, S::report_schema())
-    }
-
-    pub(crate) fn agent_rules(&self) -> AgentRules {
-        let expected = self.expected_agents.iter();
-        AgentRules {
-            agents_needed: None,
-            max_silence_ms: expected
-                .map(|(id, limit)| (id.clone(), as_ms(*limit)))
-                .collect(),
-            disagrees_at: self.disagrees_at,
-        }
-    }
-
-    /// The application id. Defaults to the name of the scenario.
-    #[must_use]
-    pub fn application_id(&self) -> &str {
-        self.application
-            .application_id
-            .as_deref()
-            .unwrap_or(S::name())
-    }
-
-    /// The URL at which other instances reach this one. `bound` is the address on which it listens for HTTP.
-    #[must_use]
-    pub fn endpoint(&self, bound: SocketAddr) -> String {
-        self.common().endpoint(bound, false)
-    }
-}
-
-impl<S: Scenario> Validate for Config<S> {
-    fn validate(&self) -> Vec<String> {
-        let mut errors = self.common().mistakes();
-        errors.extend(S::check(&self.rules));
-        errors.extend(self.read_mappings().err().unwrap_or_default());
-        errors.extend(self.signing_keys.as_deref().and_then(keys::check));
-        if self.signing_keys.is_some() && self.access.access_file.is_none() {
-            errors.push(
-                "signing-keys: needs an --access-file, or the API would sign for everybody"
-                    .to_owned(),
-            );
-        }
-        errors
-    }
-}
-
-// All settings of the program. Users can create a `Config` with a struct literal, so new fields go here. A doc comment would
-// replace the description in `--help`.
-#[derive(Parser)]
-#[command(name = program())]
-#[group(skip)]
-pub(crate) struct ProgramSettings<S: Scenario> {
-    #[command(flatten)]
-    pub(crate) config: Config<S>,
+    pub(crate) signing_keys: Option<PathBuf>,
     /// Also read the reports in this existing topic, in Avro or JSON and with any key; they are copied to the application's
     /// reports topic, exactly once
     #[arg(
@@ -320,13 +156,110 @@ pub(crate) struct ProgramSettings<S: Scenario> {
     pub(crate) address_header: Option<axum::http::HeaderName>,
 }
 
-impl<S: Scenario> ProgramSettings<S> {
+// The settings that a service has even if it does not vote. A doc comment would replace the description in `--help`.
+#[derive(Debug, Clone, clap::Args)]
+#[group(skip)]
+pub(crate) struct Common {
+    /// TOML file with settings
+    #[arg(long, env = "CONFIG", value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+    /// Address to serve HTTP on; port 0 picks a free port
+    #[arg(
+        long,
+        env = "LISTEN",
+        value_name = "ADDRESS:PORT",
+        default_value = "127.0.0.1:8080",
+        value_parser = server::listen_address
+    )]
+    pub(crate) listen: SocketAddr,
+    /// URL or host:port by which the other instances reach this one; default: the address in --listen, or if that is 0.0.0.0,
+    /// the address from which this machine reaches Kafka
+    #[arg(long, env = "ADVERTISE", value_name = "URL")]
+    pub(crate) advertise: Option<String>,
+    /// Keep accepting connections for this long after SIGTERM, so that load balancers can notice the shutdown; a lone instance
+    /// exits immediately
+    #[arg(long, env = "ACCEPT_AFTER_STOP", value_name = "DURATION", default_value = "5s", value_parser = common::process::time::parse_duration)]
+    pub(crate) accept_after_stop: Duration,
+    /// Who may do what
+    #[command(flatten)]
+    pub(crate) access: access::AccessArgs,
+    /// Settings of the application and its engine
+    #[command(flatten)]
+    pub(crate) application: engine::runtime::instance::config::InstanceArgs,
+    /// Settings of the Kafka clients
+    #[command(flatten)]
+    pub(crate) kafka: kafka::KafkaArgs,
+    /// Settings of the client of the schema registry
+    #[command(flatten)]
+    pub(crate) registry: registry::RegistryArgs,
+    /// Settings of the logs
+    #[command(flatten)]
+    pub(crate) telemetry: logging::LogArgs,
+}
+
+impl<S: Scenario> Config<S> {
+    /// Reads the files of `--mapping`. Returns one sentence for each file with a mistake.
+    pub(crate) fn read_mappings(&self) -> Result<Hooks, Vec<String>> {
+        Hooks::read::<S::Verdict>(&self.mappings, S::report_schema())
+    }
+
+    pub(crate) fn agent_rules(&self) -> AgentRules {
+        let expected = self.expected_agents.iter();
+        AgentRules {
+            agents_needed: None,
+            max_silence_ms: expected
+                .map(|(id, limit)| (id.clone(), as_ms(*limit)))
+                .collect(),
+            disagrees_at: self.disagrees_at,
+        }
+    }
+
+    /// The application id. Defaults to the name of the scenario.
+    pub(crate) fn application_id(&self) -> &str {
+        self.common
+            .application
+            .application_id
+            .as_deref()
+            .unwrap_or(S::name())
+    }
+
     /// The source topic, unless it is the application's own reports topic, which is read anyway. A scenario can share its
     /// environment with a service that reads that one.
     pub(crate) fn other_source_topic(&self) -> Option<&str> {
-        let own = kafka::topics::TopicNames::of(self.config.application_id()).reports;
+        let own = kafka::topics::TopicNames::of(self.application_id()).reports;
         let topic = self.source_topic.as_deref();
         topic.filter(|topic| !topic.is_empty() && *topic != own)
+    }
+
+    fn check_installed_scenarios(&self) -> Option<String> {
+        let all = &self.installed_scenarios;
+        let own = self.application_id();
+        let is_id = |id: &String| {
+            !id.is_empty()
+                && id
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+        };
+        let is_valid = all.is_empty() || all.iter().all(is_id) && all.iter().any(|id| id == own);
+        (!is_valid).then(|| format!("installed-scenarios: write application ids with commas between them, including {own}"))
+    }
+}
+
+impl<S: Scenario> Validate for Config<S> {
+    fn validate(&self) -> Vec<String> {
+        let mut errors = self.common.mistakes();
+        errors.extend(S::check(&self.rules.scenario));
+        errors.extend(self.read_mappings().err().unwrap_or_default());
+        errors.extend(self.signing_keys.as_deref().and_then(keys::check));
+        if self.signing_keys.is_some() && self.common.access.access_file.is_none() {
+            errors.push(
+                "signing-keys: needs an --access-file, or the API would sign for everybody"
+                    .to_owned(),
+            );
+        }
+        errors.extend(parse_sites(&self.sites).err());
+        errors.extend(self.check_installed_scenarios());
+        errors
     }
 }
 
@@ -351,24 +284,6 @@ impl PageLink {
             name: name.to_owned(),
             url: url.into(),
         })
-    }
-}
-
-impl<S: Scenario> Validate for ProgramSettings<S> {
-    fn validate(&self) -> Vec<String> {
-        let mut errors = self.config.validate();
-        errors.extend(parse_sites(&self.sites).err());
-        let (all, own) = (&self.installed_scenarios, self.config.application_id());
-        let is_id = |id: &String| {
-            !id.is_empty()
-                && id
-                    .bytes()
-                    .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
-        };
-        if !(all.is_empty() || all.iter().all(is_id) && all.iter().any(|id| id == own)) {
-            errors.push(format!("installed-scenarios: write application ids with commas between them, including {own}"));
-        }
-        errors
     }
 }
 
@@ -485,29 +400,7 @@ fn reachable_from(brokers: &str, bound: SocketAddr) -> impl Iterator<Item = Sock
 
 #[cfg(test)]
 mod tests {
-    use clap::{Args as _, CommandFactory as _};
-    use site_attack::SiteAttackScenario;
-
     use super::*;
-
-    /// The fields of `Config` are public, so it cannot contain the two structs, and must repeat their flags.
-    #[test]
-    fn repeated_flags_have_the_same_variables_and_defaults() {
-        let config = Config::<SiteAttackScenario>::command();
-        let parts = Common::augment_args(clap::Command::new("parts"));
-        let parts = RuleFlags::<SiteAttackScenario>::augment_args(parts);
-        for flag in parts.get_arguments() {
-            let name = flag.get_long();
-            let twin = config.get_arguments().find(|twin| twin.get_long() == name);
-            let twin = twin.unwrap_or_else(|| panic!("Config lacks {name:?}"));
-            assert_eq!(twin.get_env(), flag.get_env(), "{name:?}");
-            assert_eq!(
-                twin.get_default_values(),
-                flag.get_default_values(),
-                "{name:?}"
-            );
-        }
-    }
 
     #[test]
     fn an_endpoint_is_an_http_url_without_a_login() {

@@ -13,9 +13,10 @@ mod api;
 mod budget;
 mod cli;
 mod cluster;
-pub mod config;
+mod config;
 mod hooks;
 mod incidents;
+#[doc(hidden)]
 pub mod metrics;
 mod objects;
 pub mod processor;
@@ -26,5 +27,6 @@ mod watch;
 #[doc(hidden)]
 pub use cli::files::main_with_files;
 pub use cli::main;
+pub use common::process::shutdown::Shutdown;
 pub use config::Config;
 pub use server::scenario::run;

@@ -54,8 +54,7 @@ pub const METRICS: &[Metric] = &[
         HTTP_REQUESTS,
         MetricKind::Counter,
         "HTTP requests, by method and status",
-    )
-    .formerly("http_requests_total"),
+    ),
     Metric::new(
         WATCHERS,
         MetricKind::Gauge,

@@ -39,14 +39,14 @@ use crate::{
 pub struct Config<S: Service> {
     /// The settings that all services have
     #[command(flatten)]
-    pub common: Common,
+    common: Common,
     /// Also process the records in this topic, such as site-attack.reports. They are copied to this application's reports
     /// topic, exactly once
     #[arg(long, env = "SOURCE_TOPIC", value_name = "TOPIC")]
-    pub source_topic: Option<String>,
+    source_topic: Option<String>,
     /// The settings that only this service has
     #[command(flatten, next_help_heading = "Service")]
-    pub settings: S::Settings,
+    settings: S::Settings,
 }
 
 impl<S: Service> Validate for Config<S> {

@@ -21,8 +21,6 @@ use serde::{
 };
 use serde_json::{Map, Value};
 
-#[doc(hidden)]
-pub use crate::compat::in_avro::*;
 use cursor::Cursor;
 use flat::{FlatSchema, malformed};
 use resolve::Resolver;
@@ -166,8 +164,6 @@ impl Schema {
     }
 
     /// The id for new records. It differs from [`Self::id`] once a registry has lost that id, and has given out another one.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     #[must_use]
     #[inline]
@@ -196,8 +192,6 @@ impl Schema {
 
     /// Do both schemas encode data in the same way, with the same units? `copy` may also have no units at all, because
     /// release 0.8 has stored some schemas without their logical types.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     #[must_use]
     pub fn is_original_of(&self, copy: &Self) -> bool {
@@ -231,8 +225,6 @@ impl Schema {
     /// Like [`Self::read`] for a JSON value, but keeps the branches of unions. A record, an enum or a fixed type that is
     /// one of several choices becomes an object with its name as the only key, as in `{"Refused": {"code": 51}}`. An
     /// [`Encoder`] accepts that form.
-    ///
-    /// Unstable: only for the crates of this workspace.
     ///
     /// # Errors
     /// The bytes are not a datum of this schema, or JSON cannot hold one of its values.
@@ -415,8 +407,6 @@ impl<T: DeserializeOwned> Decoder<T> {
     }
 
     /// Rewrites a datum for the schema of `T`, and reads it like [`Schema::read_json`].
-    ///
-    /// Unstable: only for the crates of this workspace.
     ///
     /// # Errors
     /// Fails like [`Self::decode`].

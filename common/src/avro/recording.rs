@@ -66,8 +66,6 @@ pub fn parse_line(line: &[u8]) -> Result<Option<Map<String, Value>>, String> {
 
 /// The text of a file in UTF-8, without gzip and without a byte-order mark.
 ///
-/// Unstable: only for the crates of this workspace.
-///
 /// # Errors
 /// The file cannot be read, or has a form that is not supported.
 #[doc(hidden)]

@@ -48,8 +48,6 @@ impl PlannedWork {
     }
 
     /// Is the silence in force at this time, and has it lasted less than 12 hours?
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     #[must_use]
     pub fn excuses(self, at_ms: i64) -> bool {

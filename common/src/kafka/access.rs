@@ -238,8 +238,6 @@ pub(crate) fn change_setting<C: ClientContext>(
 /// Asks whether a topic may get these settings in place of its own, and changes nothing. Returns `None`, or the words with
 /// which the brokers refuse. Blocks for up to `within`.
 ///
-/// Unstable: only for the crates of this workspace.
-///
 /// # Errors
 /// The brokers do not answer in time.
 #[doc(hidden)]

@@ -21,8 +21,6 @@ pub mod token;
 pub mod topics;
 mod writer;
 
-#[doc(hidden)]
-pub use crate::compat::in_kafka::*;
 pub use connection_errors::last_connection_error;
 pub use reconnect::{await_connection, without_rebootstrap};
 pub use writer::RecordWriter;

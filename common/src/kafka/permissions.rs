@@ -14,8 +14,6 @@ use super::{
     access::{self, TopicAccess},
     errors,
 };
-#[doc(hidden)]
-pub use crate::compat::in_kafka_permissions::*;
 
 /// Something in Kafka for which a program needs permissions.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use crate::{
         wire::{self, SchemaRef, WireError},
     },
     kafka::{native, tick},
-    schema::{ObjectState, STATE, State},
+    schema::{ObjectState, STATE},
 };
 use rdkafka::{Message, message::BorrowedMessage};
 use serde::de::DeserializeOwned;
@@ -126,17 +126,6 @@ pub struct ValueDecoder<T> {
     /// The schema that is tried if the registry has none, or that of another record, for the id of a value.
     own: Option<Schema>,
     reads_states: bool,
-}
-
-impl ValueDecoder<State> {
-    /// A reader of states that looks schemas up in `registry`. It also reads the states of release 0.5 or later if the registry
-    /// has lost its schemas, so that no alarm is missed.
-    ///
-    /// # Errors
-    /// The built-in schema is invalid, which is a bug.
-    pub fn of_states(registry: Registry) -> anyhow::Result<Self> {
-        Self::with_fallback(STATE, registry)
-    }
 }
 
 impl<T: DeserializeOwned> ValueDecoder<T> {
@@ -264,12 +253,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_state_is_read_although_the_registry_has_lost_its_schema() {
-        let state: State = serde_json::from_value(serde_json::json!({
+        let state: ObjectState = serde_json::from_value(serde_json::json!({
             "object_id": "shop", "scenario": "site-attack", "verdict": "CLEAR", "basis": "VOTES", "cause": "VOTE",
             "since_ms": 1, "version": 1, "votes": [],
         }))
         .unwrap();
-        let reader = ValueDecoder::of_states(reader().registry).unwrap();
+        let reader = ValueDecoder::<ObjectState>::with_fallback(STATE, reader().registry).unwrap();
         // The first id belongs to another schema now, and no registry has the second one.
         for id in [2, u32::MAX] {
             let encoder = Encoder::new(Schema::parse(id, STATE).unwrap().into());

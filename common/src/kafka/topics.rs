@@ -28,14 +28,10 @@ use crate::kafka::{
 pub const LARGE_RECORDS: (&str, &str) = (MAX_MESSAGE_BYTES, "8388608");
 
 /// Topic setting that gives records the times of the brokers, not those of their producers' clocks.
-///
-/// Unstable: only for the crates of this workspace.
 #[doc(hidden)]
 pub const BROKER_TIMESTAMPS: (&str, &str) = (TIMESTAMP_TYPE, "LogAppendTime");
 
 /// The number of replicas of a new topic, if the cluster has that many brokers.
-///
-/// Unstable: only for the crates of this workspace.
 #[doc(hidden)]
 pub const REPLICAS: i32 = 3;
 
@@ -518,8 +514,6 @@ impl TopicAdmin {
 
     /// Returns a warning if topics of the application have fewer replicas than new ones would get. `replication` is
     /// `--replication-factor`.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     #[must_use]
     pub fn too_few_replicas(&self, application_id: &str, replication: i32) -> Option<String> {
@@ -541,8 +535,6 @@ impl TopicAdmin {
 
     /// Sets [`BROKER_TIMESTAMPS`] on an existing topic, and keeps its other settings. Only logs a warning if the cluster does
     /// not support that. Does nothing if this program may not read the topic's settings.
-    ///
-    /// Unstable: only for the crates of this workspace.
     ///
     /// # Errors
     /// The brokers do not answer, or this program may not change the topic. The message then has the command that does.
@@ -849,8 +841,6 @@ pub async fn wait_at_most(
 }
 
 /// Like [`wait_for`], for the topic of `--source-topic`.
-///
-/// Unstable: only for the crates of this workspace.
 #[doc(hidden)]
 pub async fn wait_for_source(kafka: &ClientConfig, name: &str) -> anyhow::Result<()> {
     let needs = [Need::topic(name, &[Operation::Describe])];

@@ -90,13 +90,8 @@ fn levels(text: &str) -> Result<EnvFilter, ParseError> {
             directive.to_owned()
         }
     });
-    let given: Vec<String> = known.collect();
-    let translated = super::log_targets::translate(&given);
-    EnvFilter::try_new(
-        [vec!["error".to_owned()], translated, given]
-            .concat()
-            .join(","),
-    )
+    let directives: Vec<String> = known.collect();
+    EnvFilter::try_new(format!("error,{}", directives.join(",")))
 }
 
 type SetLevels = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>;
@@ -165,9 +160,6 @@ pub fn reload_on_hang_up<T: Parser + Validate>(
 
 #[cfg(test)]
 mod tests {
-    use tracing::Level;
-    use tracing_subscriber::filter::Targets;
-
     use super::*;
 
     #[test]
@@ -196,32 +188,6 @@ mod tests {
         ] {
             let error = filter(bad).unwrap_err();
             assert!(error.contains(expected), "{error}");
-        }
-    }
-
-    #[test]
-    fn a_former_module_path_selects_the_moved_module() {
-        let level_of = |filter: &str, target: &str| {
-            let targets: Targets = levels(filter).unwrap().to_string().parse().unwrap();
-            let levels = [Level::TRACE, Level::DEBUG, Level::INFO, Level::ERROR];
-            levels
-                .into_iter()
-                .find(|level| targets.would_enable(target, level))
-        };
-        let (topics, reconnect) = ("common::kafka::topics", "common::kafka::reconnect");
-        for (filter, target, expected) in [
-            ("common::topics=debug", topics, Some(Level::DEBUG)),
-            ("common::topics=debug", reconnect, Some(Level::ERROR)),
-            ("common::topics", topics, Some(Level::TRACE)),
-            ("common::top=info", topics, Some(Level::INFO)),
-            ("common::topics=off,common=debug", topics, None),
-            (
-                "common::kafka::lost=info,common::kafka=off",
-                reconnect,
-                Some(Level::INFO),
-            ),
-        ] {
-            assert_eq!(level_of(filter, target), expected, "{filter} {target}");
         }
     }
 

@@ -1,24 +1,18 @@
 //! Metrics: a program defines its metrics in one table, and serves them to Prometheus at `/metrics`.
 //!
 //! ```
-//! use common::metrics::{self, Kind, Metric};
+//! use common::process::metrics::{self, Metric, MetricKind};
 //!
 //! const JOBS: &str = "my_jobs_total";
 //! let metrics = metrics::recorder();
-//! metrics.define(&[Metric::new(JOBS, Kind::Counter, "Jobs that are done")]);
+//! metrics.define(&[Metric::new(JOBS, MetricKind::Counter, "Jobs that are done")]);
 //! ::metrics::counter!(JOBS).increment(1);
 //! assert!(metrics.render().contains("my_jobs_total 1"));
 //! ```
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, OnceLock},
-    thread,
-    time::Duration,
-};
+use std::{sync::OnceLock, thread, time::Duration};
 
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-use parking_lot::Mutex;
 
 /// Upper bounds of the buckets of histograms, in seconds.
 const BUCKETS: [f64; 13] = [
@@ -35,7 +29,6 @@ pub struct Metric {
     name: &'static str,
     kind: MetricKind,
     help: &'static str,
-    old: Option<FormerName>,
 }
 
 /// The type of a metric in Prometheus.
@@ -49,46 +42,11 @@ pub enum MetricKind {
     Histogram,
 }
 
-/// The name that a metric had in an earlier release. The metric is still exported under this name too.
-#[derive(Debug, Clone, Copy)]
-struct FormerName {
-    name: &'static str,
-    /// The current and the former name of a label, if a label was renamed too.
-    label: Option<(&'static str, &'static str)>,
-}
-
 impl Metric {
     /// Defines a metric. `help` is the explanation that `/metrics` shows.
     #[must_use]
     pub const fn new(name: &'static str, kind: MetricKind, help: &'static str) -> Self {
-        Self {
-            name,
-            kind,
-            help,
-            old: None,
-        }
-    }
-
-    /// Also exports the metric under `name`, the name that it had in an earlier release.
-    #[must_use]
-    pub const fn formerly(mut self, name: &'static str) -> Self {
-        self.old = Some(FormerName { name, label: None });
-        self
-    }
-
-    /// Also exports the metric under its former name `name`, with the label `new` under the label's former name `old`.
-    #[must_use]
-    pub const fn formerly_with(
-        mut self,
-        name: &'static str,
-        new: &'static str,
-        old: &'static str,
-    ) -> Self {
-        self.old = Some(FormerName {
-            name,
-            label: Some((new, old)),
-        });
-        self
+        Self { name, kind, help }
     }
 
     /// Name of the metric.
@@ -103,12 +61,6 @@ impl Metric {
         self.kind
     }
 
-    /// The name under which the metric is also exported, if it was renamed.
-    #[must_use]
-    pub fn old_name(&self) -> Option<&'static str> {
-        self.old.map(|old| old.name)
-    }
-
     /// Explanation of the metric, as shown by `/metrics`.
     #[must_use]
     pub fn help(&self) -> &'static str {
@@ -120,7 +72,6 @@ impl Metric {
 #[derive(Clone)]
 pub struct Metrics {
     handle: PrometheusHandle,
-    defined: Arc<Mutex<BTreeMap<&'static str, Metric>>>,
 }
 
 /// Returns the metrics of this process. The first call installs their recorder. Later calls, for example of a second
@@ -138,7 +89,6 @@ fn install() -> Metrics {
     let recorder = builder.build_recorder();
     let metrics = Metrics {
         handle: recorder.handle(),
-        defined: Arc::default(),
     };
     // Fails only if another library has already installed a recorder, which then receives the metrics.
     drop(metrics::set_global_recorder(recorder));
@@ -167,8 +117,6 @@ impl Metrics {
                 MetricKind::Histogram => recorder.describe_histogram(name, None, help),
             });
         }
-        let mut defined = self.defined.lock();
-        defined.extend(metrics.iter().map(|metric| (metric.name, *metric)));
     }
 
     /// Exports a counter with the value 0 for each value of its label. Without the 0, an alert on increases would miss
@@ -184,37 +132,11 @@ impl Metrics {
         }
     }
 
-    /// All metrics in the text format of Prometheus. Renamed metrics are also there under their former names.
+    /// All metrics in the text format of Prometheus.
     #[must_use]
     pub fn render(&self) -> String {
-        let text = self.handle.render();
-        let defined = self.defined.lock();
-        let families = text.split_inclusive("\n\n");
-        let old = families.filter_map(|family| under_old_name(family, &defined));
-        let old: String = old.collect();
-        text + &old
+        self.handle.render()
     }
-}
-
-/// Copies a metric under the name that it had in an earlier release; `None` if it never had another name. `family` is
-/// the part of the text format with the comments and samples of this metric.
-fn under_old_name(family: &str, defined: &BTreeMap<&str, Metric>) -> Option<String> {
-    let kind = family.lines().find(|line| line.starts_with("# TYPE "))?;
-    let mut words = kind.split(' ').skip(2);
-    let (name, kind) = (words.next()?, words.next()?);
-    let old = defined.get(name)?.old?;
-    let mut text = format!(
-        "# HELP {0} Old name of {name}.\n# TYPE {0} {kind}\n",
-        old.name
-    );
-    for sample in family.lines().filter_map(|line| line.strip_prefix(name)) {
-        let sample = match old.label {
-            Some((new, old)) => sample.replace(&format!("{new}=\""), &format!("{old}=\"")),
-            None => sample.to_owned(),
-        };
-        text.extend([old.name, &sample, "\n"]);
-    }
-    Some(text + "\n")
 }
 
 #[cfg(test)]
@@ -222,15 +144,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_metric_keeps_its_old_name() {
-        let ignored = Metric::new("app_ignored_total", MetricKind::Counter, "Reports ignored")
-            .formerly_with("ignored_total", "reason", "why");
+    fn metrics_are_rendered_with_their_help_and_their_zeros() {
+        let ignored = Metric::new("app_ignored_total", MetricKind::Counter, "Reports ignored");
         let time = Metric::new(
             "app_commit_seconds",
             MetricKind::Histogram,
             "Time of a commit",
-        )
-        .formerly("commit_seconds");
+        );
         let idle = Metric::new("app_idle", MetricKind::Gauge, "Idle workers");
         let metrics = recorder();
         metrics.define(&[ignored, time, idle]);
@@ -243,16 +163,10 @@ mod tests {
             "# HELP app_ignored_total Reports ignored",
             "app_ignored_total{reason=\"late\"} 2",
             "app_ignored_total{reason=\"repeated\"} 0",
-            "# HELP ignored_total Old name of app_ignored_total.",
-            "# TYPE ignored_total counter",
-            "ignored_total{why=\"late\"} 2",
-            "# TYPE commit_seconds histogram",
-            "commit_seconds_bucket{le=\"0.025\"} 1",
-            "commit_seconds_count 1",
+            "app_commit_seconds_bucket{le=\"0.025\"} 1",
             "app_idle 3",
         ] {
             assert!(text.lines().any(|l| l == line), "{line} is not in\n{text}");
         }
-        assert!(!text.contains("# TYPE idle"), "{text}");
     }
 }

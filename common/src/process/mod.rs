@@ -1,13 +1,11 @@
 //! What each program needs as a process: settings, logs, metrics, shutdown, the clock, and reading its files.
 
 pub mod config;
-mod log_targets;
 pub mod logging;
 pub mod metrics;
 pub mod output;
 pub mod panics;
 pub mod pem;
-/// Unstable: only for the crates of this workspace.
 #[doc(hidden)]
 pub mod private_files;
 #[doc(hidden)]

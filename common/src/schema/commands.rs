@@ -16,7 +16,7 @@ pub trait Command: Serialize {
 }
 
 /// A command that is applied only if the state of its object has a certain version. The schemas of all commands about
-/// objects have the field `if_version`. Their structs do not, because programs of earlier releases list all fields of these.
+/// objects have the field `if_version`. This wrapper sets it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct IfVersion<C> {
     /// The command to apply.

@@ -57,8 +57,6 @@ pub struct EventDetails {
     /// Is the key an address that proxies have?
     pub is_proxy: bool,
     /// Does the sender say that it asks for another client? Then it may be a proxy that we do not know.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     pub forwards: bool,
     pub path: Option<String>,
@@ -90,8 +88,6 @@ impl EventSummary {
     }
 
     /// Like [`Self::of`], with the share of each client, path and rule.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     pub fn of_attacks<'e>(events: impl IntoIterator<Item = &'e EventDetails>) -> Self {
         let (mut all, mut seen) = (Self::default(), HashSet::new());
@@ -105,8 +101,6 @@ impl EventSummary {
     }
 
     /// Like [`Self::of_attacks`], but the path and the rule of each event count, so that a flood from one client shows.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     pub fn of_requests<'e>(events: impl IntoIterator<Item = &'e EventDetails>) -> Self {
         let mut all = Self::default();
@@ -137,8 +131,6 @@ impl EventSummary {
     }
 
     /// The hash by which the event with this id is counted. The estimate needs only the events with the smallest hashes.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     #[must_use]
     pub fn hash_of(id: u64) -> u32 {
@@ -146,8 +138,6 @@ impl EventSummary {
     }
 
     /// Has any event had a key?
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     #[must_use]
     pub fn has_keys(&self) -> bool {
@@ -207,8 +197,6 @@ impl EventSummary {
     }
 
     /// Like [`Self::describe`], with another word for an attacker.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     #[must_use]
     pub fn describe_as(&self, sender: &str, time: RangeInclusive<i64>, delay_ms: i64) -> String {

@@ -33,12 +33,9 @@ mod mutes;
 pub mod pattern;
 mod site_attack;
 mod state;
-/// Unstable: only for the crates of this workspace.
 #[doc(hidden)]
 pub mod urls;
 
-#[doc(hidden)]
-pub use crate::compat::in_schema::*;
 pub use capability::Capability;
 pub use check::{CheckCodec, CheckFields, InvalidCheck};
 pub use commands::*;
@@ -51,9 +48,9 @@ pub use mutes::{MUTES_IN_FORCE, Mute, MutesInForce};
 pub use site_attack::{
     SITE_ATTACK_REPORT, SiteAttackReport, SiteAttackReportRead, SiteAttackVerdict,
 };
-pub use state::{ObjectState, State};
+pub use state::ObjectState;
 
-/// Avro schema of [`ObjectState`] and [`State`].
+/// Avro schema of [`ObjectState`].
 pub const STATE: &str = include_schema!("state.avsc");
 /// Avro schema of the records with which the state service lets time pass on its reports topic.
 pub const TICK: &str = include_schema!("tick.avsc");

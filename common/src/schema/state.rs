@@ -6,43 +6,10 @@ use super::{
     Acknowledgement, Basis, Cause, Evidence, Fields, Incident, Override, Severity, Silence, Vote,
 };
 
-/// Programs of earlier releases list all fields of [`State`], so only [`ObjectState`] gets the fields after `added`.
-macro_rules! state {
-    ($($(#[$doc:meta])* pub $field:ident: $type:ty,)* added: $($(#[$new_doc:meta])* pub $new:ident: $new_type:ty,)*) => {
-        /// The trusted state of one object, published at every transition.
-        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-        #[serde(rename = "State")]
-        #[non_exhaustive]
-        pub struct ObjectState {
-            $($(#[$doc])* pub $field: $type,)*
-            $($(#[$new_doc])* pub $new: $new_type,)*
-        }
-
-        /// The fields of an [`ObjectState`] that release 0.5 has. It reads the states of all releases.
-        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-        pub struct State {
-            $($(#[$doc])* pub $field: $type,)*
-        }
-
-        impl From<State> for ObjectState {
-            fn from(state: State) -> Self {
-                Self { $($field: state.$field,)* $($new: None,)* }
-            }
-        }
-
-        impl From<ObjectState> for State {
-            fn from(state: ObjectState) -> Self {
-                Self { $($field: state.$field,)* }
-            }
-        }
-
-        impl ObjectState {
-            const ADDED_FIELDS: usize = [$(stringify!($new)),*].len();
-        }
-    };
-}
-
-state! {
+/// The trusted state of one object, published at every transition.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename = "State")]
+pub struct ObjectState {
     /// Id of the object.
     pub object_id: String,
     /// Name of the scenario that decided, such as `site-attack`.
@@ -64,7 +31,7 @@ state! {
     /// The operator's override that is in force, if any.
     #[serde(rename = "override")]
     pub override_: Option<Override>,
-    /// How serious the verdict is. `None` if it is [`UNDETERMINED`](super::UNDETERMINED), or was published by the first release.
+    /// How serious the verdict is. `None` if it is [`UNDETERMINED`](super::UNDETERMINED). Old records may lack it.
     #[serde(default)]
     pub severity: Option<Severity>,
     /// What the agents measured; `None` if the scenario does not read measurements from reports.
@@ -77,11 +44,11 @@ state! {
     #[serde(default)]
     pub silence: Option<Silence>,
     /// Since when the object has had its verdict, in ms since 1970. Unlike [`Self::since_ms`], an acknowledgement does
-    /// not change it. `None` in records of earlier releases.
+    /// not change it. Old records may lack it.
     #[serde(default)]
     pub verdict_since_ms: Option<i64>,
     /// The open incident. Its end is not a transition: it is over at [`Incident::over_ms`], unless a later state says
-    /// otherwise. `None` in records of earlier releases, and while an instance of an earlier release is running.
+    /// otherwise. Old records may lack it.
     #[serde(default)]
     pub incident: Option<Incident>,
     /// Why the votes have this result, in the scenario's words, such as `median 217, HIGH from 200`.
@@ -90,7 +57,6 @@ state! {
     /// The unit of the measurements in the evidence and the incident, such as `ms`. `None` means [`PER_SECOND`](super::PER_SECOND).
     #[serde(default)]
     pub unit: Option<String>,
-    added:
     /// Set if the fresh votes would change the verdict, but it is kept after an outage. This is the end of the grace
     /// period, in ms since 1970.
     pub kept_until_ms: Option<i64>,
@@ -100,9 +66,11 @@ state! {
 }
 
 impl ObjectState {
-    /// For a datum whose schema is unknown: the datum itself, and then with a null for each field that its release may lack.
+    /// For a datum whose schema is unknown: the datum itself, and then with a null for each field that it may lack at its end.
     #[doc(hidden)]
     pub fn completions(datum: &[u8]) -> impl Iterator<Item = Vec<u8>> {
-        (0..=Self::ADDED_FIELDS).map(move |nulls| [datum, &vec![0; nulls]].concat())
+        // A datum may end after `unit`.
+        const LATER_FIELDS: usize = 2;
+        (0..=LATER_FIELDS).map(move |nulls| [datum, &vec![0; nulls]].concat())
     }
 }

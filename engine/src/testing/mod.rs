@@ -76,7 +76,7 @@ use common::{
     avro::{self, Encoder, registry::Registry, wire},
     schema::{
         self, CheckFields, ClearAcknowledgement, ClearOverride, ClearSilence, Command,
-        DeleteObject, IncidentEvent, ObjectState, SetAcknowledgement, SetSilence, SetState, State,
+        DeleteObject, IncidentEvent, ObjectState, SetAcknowledgement, SetSilence, SetState,
     },
 };
 
@@ -98,7 +98,6 @@ mod rules;
 pub mod twin;
 
 pub use histories::{Facts, Random, compare};
-/// Unstable: only for the crates of this workspace.
 #[doc(hidden)]
 pub use needed::assert_agents_for_alarm;
 pub use processor::ProcessorDriver;
@@ -273,7 +272,7 @@ impl<S: Scenario> TestDriver<S> {
     ///
     /// # Panics
     /// Panics if an output is not a state.
-    pub fn transitions(&mut self) -> Vec<(String, Option<State>)> {
+    pub fn transitions(&mut self) -> Vec<(String, Option<ObjectState>)> {
         self.outputs()
     }
 
@@ -282,7 +281,7 @@ impl<S: Scenario> TestDriver<S> {
     /// # Panics
     /// Panics if such a record is not an event.
     pub fn incident_events(&mut self) -> Vec<IncidentEvent> {
-        self.take_values(|to| to == Destination::ARCHIVE)
+        self.take_values(|to| to == Destination::Archive)
     }
 
     /// The committed row of an object, decoded. Like a query, it accepts any spelling of the id.
@@ -309,22 +308,19 @@ impl<S: Scenario> TestDriver<S> {
     /// # Panics
     /// Panics if the store fails.
     #[must_use]
-    pub fn state(&mut self, object_id: &str) -> Option<State> {
-        self.object_state(object_id).map(State::from)
-    }
-
-    /// Like [`Self::state`], with all parts of the state, such as the scenario's [fields](Scenario::fields).
-    ///
-    /// # Panics
-    /// Panics if the store fails.
-    #[must_use]
-    pub fn object_state(&mut self, object_id: &str) -> Option<ObjectState> {
+    pub fn state(&mut self, object_id: &str) -> Option<ObjectState> {
         self.commit();
         let (object_id, row) = self.find(object_id)?;
         let processor = self.processor();
-        let codecs = Some(&*processor.codecs);
-        let state = view::object_state(&*processor.scenario, codecs, &object_id, &row, self.now_ms);
+        let codecs = &processor.codecs;
+        let state = view::state(&*processor.scenario, codecs, &object_id, &row, self.now_ms);
         state.expect("a row")
+    }
+
+    /// The same as [`Self::state`].
+    #[must_use]
+    pub fn object_state(&mut self, object_id: &str) -> Option<ObjectState> {
+        self.state(object_id)
     }
 
     /// Commits, and returns the number of additional votes that each verdict needs, as the API does. The result is
@@ -371,6 +367,6 @@ fn describe(schema: &avro::Schema, datum: &[u8]) -> String {
     if schema.id != STATE {
         return as_json(schema, datum);
     }
-    let state: State = schema.read(datum).expect("a state");
+    let state: ObjectState = schema.read(datum).expect("a state");
     format!("{} ({:?})", state.verdict, state.basis)
 }

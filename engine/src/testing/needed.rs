@@ -11,8 +11,6 @@ use crate::voting::{
 ///
 /// # Panics
 /// If either number differs.
-///
-/// Unstable: only for the crates of this workspace.
 #[doc(hidden)]
 pub fn assert_agents_for_alarm<S: Scenario>(
     flags: &[&str],

@@ -206,7 +206,7 @@ impl<P: Processor> ProcessorDriver<P> {
     }
 
     /// A new processor, as after a crash.
-    pub(super) fn processor(&self) -> P {
+    pub(crate) fn processor(&self) -> P {
         (self.create)()
     }
 
@@ -456,7 +456,7 @@ impl<P: Processor> ProcessorDriver<P> {
                 let letter: DeadLetter = self.decode(output.value.as_deref().unwrap_or_default());
                 format!("dead letter: {}: {}", reason.name(), letter.detail)
             }
-            (Destination::ARCHIVE, value) => self.describe(value.unwrap_or_default()),
+            (Destination::Archive, value) => self.describe(value.unwrap_or_default()),
             (Destination::Source { partition }, _) => format!("sent to partition {partition}"),
         }
     }

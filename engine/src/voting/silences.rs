@@ -9,8 +9,6 @@ use common::schema::{
 };
 use serde::{Deserialize, Serialize};
 
-pub use crate::compat::in_silences::*;
-
 /// Each new object is compared with all silences.
 const MAX_SILENCES: usize = 100;
 const MAX_PATTERNS: usize = 200;

@@ -1,6 +1,4 @@
 //! The settings of the whole process: its applications, and its watchdog.
-//!
-//! They are not in [`Config`], because programs create that with a struct literal, so it cannot gain fields.
 
 use std::{path::PathBuf, time::Duration};
 

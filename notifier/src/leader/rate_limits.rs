@@ -93,7 +93,7 @@ mod tests {
         let until_ms = at_ms + 9_000;
         one.announce(&to, RateEvent::Paused { until_ms });
         other.update(&mut policy);
-        policy.state(state().into(), at_ms);
+        policy.state(state(), at_ms);
         assert_eq!(
             [until_ms - 1_000, until_ms].map(|ms| policy.due(ms, |_, _| ()).len()),
             [0, 1]

@@ -6,7 +6,7 @@
 use common::{
     now_ms,
     schema::{
-        Basis, Cause, Evidence, Incident, ObjectState, Severity, Silence, State, Taken,
+        Basis, Cause, Evidence, Incident, ObjectState, Severity, Silence, Taken,
         incident::{CALM_FOR_MS, IncidentInput, shortened},
     },
 };
@@ -266,7 +266,7 @@ pub(super) fn normal_state(
     verdict: &str,
     since_ms: i64,
 ) -> ObjectState {
-    ObjectState::from(State {
+    ObjectState {
         object_id: object_id.to_owned(),
         scenario: scenario.to_owned(),
         verdict: verdict.to_owned(),
@@ -284,8 +284,10 @@ pub(super) fn normal_state(
         verdict_since_ms: None,
         why: None,
         unit: None,
+        kept_until_ms: None,
+        fields: None,
         incident: None,
-    })
+    }
 }
 
 /// The number of votes for the verdict, and of all votes.

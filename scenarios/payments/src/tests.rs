@@ -29,8 +29,5 @@ fn probes_in_two_regions_must_be_refused() {
     let fields = Fields::new()
         .with("team", "transfers")
         .with("lost_amount", 0.3);
-    assert_eq!(
-        driver.object_state("acme-bank").unwrap().fields,
-        Some(fields)
-    );
+    assert_eq!(driver.state("acme-bank").unwrap().fields, Some(fields));
 }

@@ -5,10 +5,7 @@ use std::borrow::Cow;
 use common::schema::{self, SiteAttackVerdict, SiteAttackVerdict::UnderAttack};
 use engine::scenario::{Decision, Measurement, Opinion, Scenario, general::Case, majority};
 
-mod compat;
 pub mod site;
-
-pub use compat::{SiteAttack, SiteAttackBy};
 
 /// A majority vote in which each agent has one vote for each site.
 pub struct SiteAttackScenario {

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use common::schema::{CheckFields, Mute, SiteAttackReport, SiteAttackVerdict};
 use engine::scenario::general::Scenario as _;
 use engine::{
-    scenario::majority::{self, KOfN},
+    scenario::majority::EdgeRules,
     testing::{Random, TestDriver},
     voting::{processor::census::Census, silences::PatternSilence},
 };
-use site_attack::SiteAttackBy;
+use site_attack::SiteAttackScenario;
 
 use super::*;
 
@@ -32,17 +32,20 @@ fn rules(agents: &[&str], max_silence_ms: i64) -> AgentRules {
 /// Five agents report on 200 sites every 20 s, one agent after the other. All of them err at times, and attacks hit up to
 /// half of the sites at once. From some time on, one agent is silent and another one always alarms.
 fn a_fleet_with_two_faults(seed: u64) {
-    type Sites = SiteAttackBy<KOfN>;
+    type Sites = SiteAttackScenario;
     let mut random = Random::new(seed);
-    let mut vote = KOfN::from(majority::Rules::default());
-    vote.votes_for.extend(
+    let mut edges = EdgeRules::default();
+    edges.vote.votes_for.extend(
         random
             .pick(&[None, Some(2), Some(3)])
             .map(|k| ("UNDER_ATTACK".to_owned(), k)),
     );
     let rules = rules(&AGENTS, FRESHNESS_MS);
     let activity = Arc::new(AgentActivity::new([].into()));
-    let (mut driver, noted) = (TestDriver::new(Sites::new(vote), T0), Arc::clone(&activity));
+    let (mut driver, noted) = (
+        TestDriver::new(Sites::new(edges), T0),
+        Arc::clone(&activity),
+    );
     driver.restart_with(move |processor| processor.with_activity(Arc::clone(&noted)));
     let silent = random.pick(&[0, 1, 2, 3, 4]);
     let (silent, noisy) = (
@@ -123,10 +126,7 @@ fn only_repeats_of_a_normal_vote_make_an_agent_steady() {
     const START_MS: i64 = 7_258_118_400_000;
     let activity = Arc::new(AgentActivity::new([].into()));
     let noted = Arc::clone(&activity);
-    let mut driver = TestDriver::new(
-        SiteAttackBy::new(KOfN::from(majority::Rules::default())),
-        START_MS,
-    );
+    let mut driver = TestDriver::new(SiteAttackScenario::new(EdgeRules::default()), START_MS);
     driver.restart_with(move |processor| processor.with_activity(Arc::clone(&noted)));
     for (round, now_ms) in (START_MS..).step_by(10_000).take(20).enumerate() {
         driver.advance_to(now_ms);
@@ -157,8 +157,8 @@ fn only_repeats_of_a_normal_vote_make_an_agent_steady() {
 
 #[test]
 fn the_announced_end_of_a_check_is_no_sign_of_life() {
-    type Sites = SiteAttackBy<KOfN>;
-    let mut driver = TestDriver::new(Sites::new(majority::Rules::default().into()), T0);
+    type Sites = SiteAttackScenario;
+    let mut driver = TestDriver::new(Sites::new(EdgeRules::default()), T0);
     let report = SiteAttackReport {
         object_id: "shop.example".to_owned(),
         agent_id: "a".to_owned(),

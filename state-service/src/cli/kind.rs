@@ -4,19 +4,19 @@ use anyhow::{Context as _, Error, Result, bail};
 use clap::CommandFactory as _;
 use common::{
     avro::{Encoder, Schema, registry::Registry},
-    schema::{ObjectState, STATE, State},
+    schema::{ObjectState, STATE},
 };
 use engine::{
     scenario::general::Scenario,
     service::Value,
     voting::{
-        processor::{Codecs, view::object_state},
+        processor::{Codecs, view},
         snapshot::{ExportedObject, FileSchemas, ObjectImporter, Vocabulary},
     },
 };
 
 use crate::{
-    config::ProgramSettings,
+    config::Config,
     incidents::{rule_set::RuleSet, rules::RuleFlags},
     server::stored_rules,
 };
@@ -76,7 +76,7 @@ pub(crate) trait RowConverter {
     }
 
     /// See [`ObjectImporter::row_with_state`].
-    fn row_with_state(&self, _row: Option<&[u8]>, _state: &State) -> Result<Vec<u8>> {
+    fn row_with_state(&self, _row: Option<&[u8]>, _state: &ObjectState) -> Result<Vec<u8>> {
         bail!("only a scenario has states")
     }
 
@@ -100,7 +100,7 @@ impl<S: Scenario> StateKind for RuleFlags<S> {
     }
 
     fn service_command() -> clap::Command {
-        ProgramSettings::<S>::command()
+        Config::<S>::command()
     }
 
     fn vocabulary() -> Option<Vocabulary> {
@@ -161,15 +161,13 @@ impl<S: Scenario> RowConverter for ObjectConverter<S> {
     }
 
     fn state(&self, id: &str, row: &[u8], at_ms: i64) -> Result<Option<ObjectState>> {
-        let mut codecs = None;
         if S::READS_REPORTS {
             self.importer.schemas.add_to(&self.registry)?;
-            codecs = Some(&self.codecs);
         }
-        object_state(self.scenario, codecs, id, row, at_ms).map_err(Error::msg)
+        view::state(self.scenario, &self.codecs, id, row, at_ms).map_err(Error::msg)
     }
 
-    fn row_with_state(&self, row: Option<&[u8]>, state: &State) -> Result<Vec<u8>> {
+    fn row_with_state(&self, row: Option<&[u8]>, state: &ObjectState) -> Result<Vec<u8>> {
         self.importer.row_with_state(row, state)
     }
 

@@ -19,7 +19,7 @@ use common::{
 use engine::scenario::general::Scenario;
 
 use self::kind::StateKind;
-use crate::{config::ProgramSettings, incidents::rules::RuleFlags, server};
+use crate::{config::Config, incidents::rules::RuleFlags, server};
 
 mod archived_rules;
 mod backtest;
@@ -92,10 +92,10 @@ impl Invocation {
                 validation::run(self.args, server::validation::of_scenario::<S>)
             }
             Some(_) => self.run_offline::<RuleFlags<S>>(),
-            None => self.serve::<ProgramSettings<S>>(
-                |settings| &settings.config.telemetry,
+            None => self.serve::<Config<S>>(
+                |config| &config.common.telemetry,
                 async |config, stop| {
-                    let flags = common::process::config::texts::<ProgramSettings<S>>();
+                    let flags = common::process::config::texts::<Config<S>>();
                     server::scenario::run_with(
                         config,
                         flags.as_ref().map(RuleFlags::<S>::flags),
@@ -178,7 +178,7 @@ impl Invocation {
 /// A panic ends the process.
 #[must_use]
 pub fn main<S: Scenario>() -> ExitCode {
-    if let Err(code) = reject_other_scenario(S::name(), ProgramSettings::<S>::command) {
+    if let Err(code) = reject_other_scenario(S::name(), Config::<S>::command) {
         return code;
     }
     Invocation::of_process(&[

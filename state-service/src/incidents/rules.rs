@@ -36,12 +36,11 @@ fn looks_secret(name: &str, value: &str) -> bool {
         || url.is_some_and(|url| url.password().is_some() || url.query().is_some())
 }
 
-// The service copies these from `Config`, and the commands that replay records parse them directly.
-/// The flags that decide about states.
+// The flags that decide about states. A doc comment would replace the description in `--help`.
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub(crate) struct RuleFlags<S: Scenario> {
-    /// An incident is over when its object has been normal for this time
+    /// An incident is over when its object has been normal for this time; a shorter pause belongs to the incident
     #[arg(long, env = "INCIDENT_ENDS_AFTER", value_name = "DURATION", default_value = "1m", value_parser = common::process::time::parse_duration)]
     pub(crate) incident_ends_after: Duration,
     /// A report with valid_until_ms counts for at most this time
@@ -53,6 +52,15 @@ pub(crate) struct RuleFlags<S: Scenario> {
     pub(crate) forget_after: Option<Duration>,
     #[command(flatten)]
     pub(crate) scenario: S::Rules,
+}
+
+impl<S: Scenario> Clone for RuleFlags<S> {
+    fn clone(&self) -> Self {
+        Self {
+            scenario: self.scenario.clone(),
+            ..*self
+        }
+    }
 }
 
 impl<S: Scenario> RuleFlags<S> {
@@ -269,8 +277,11 @@ async fn write(
 
 #[cfg(test)]
 mod tests {
-    use engine::scenario::majority::KOfN;
-    use site_attack::SiteAttackBy;
+    use common::schema::{SITE_ATTACK_REPORT, SiteAttackReport, SiteAttackVerdict};
+    use engine::scenario::{
+        Decision, Opinion,
+        majority::{Count, KOfN},
+    };
 
     use super::*;
 
@@ -347,9 +358,37 @@ mod tests {
         vote: KOfN,
     }
 
-    impl From<OwnRules> for KOfN {
-        fn from(rules: OwnRules) -> Self {
-            rules.vote
+    /// A scenario that does not say what its rules mean.
+    struct Meaningless(OwnRules);
+
+    impl engine::scenario::Scenario for Meaningless {
+        const NAME: &'static str = "meaningless";
+        const REPORT_SCHEMA: &'static str = SITE_ATTACK_REPORT;
+        type Report = SiteAttackReport;
+        type Read<'r> = SiteAttackReport;
+        type Verdict = SiteAttackVerdict;
+        type Tally = Count<SiteAttackVerdict>;
+        type Rules = OwnRules;
+
+        fn new(rules: OwnRules) -> Self {
+            Self(rules)
+        }
+
+        fn opinion<'r>(&self, report: &'r SiteAttackReport) -> Opinion<'r, SiteAttackVerdict> {
+            Opinion::new(
+                &report.object_id,
+                &report.agent_id,
+                report.verdict,
+                report.observed_at_ms,
+            )
+        }
+
+        fn freshness_ms(&self) -> i64 {
+            self.0.vote.freshness_ms()
+        }
+
+        fn decide(&self, tally: &Self::Tally) -> Decision<SiteAttackVerdict> {
+            self.0.vote.decide(tally)
         }
     }
 
@@ -357,7 +396,7 @@ mod tests {
     #[test]
     fn rules_without_flags_and_without_a_meaning_have_an_id() {
         let [one, same, other] = ["quorum=2", "freshness=1m", "quorum=3"].map(|flag| {
-            let rules = RuleFlags::<SiteAttackBy<OwnRules>>::of(&[flag.to_owned()]);
+            let rules = RuleFlags::<Meaningless>::of(&[flag.to_owned()]);
             rules.unwrap().id(None)
         });
         assert_eq!(one.is_same_as(same), Some(true));

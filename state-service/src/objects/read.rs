@@ -11,9 +11,7 @@ use common::{
 use engine::{
     runtime::task::intake::check_key,
     voting::{
-        object::{
-            Event, ExcludedVote, StoredCheck, StoredObject, Withdrawal, history::OperatorAction,
-        },
+        object::{Event, ExcludedVote, StoredCheck, StoredObject, Withdrawal},
         processor::view,
     },
 };
@@ -67,7 +65,7 @@ struct CheckView {
 pub(crate) struct History {
     object_id: String,
     /// The newest first.
-    transitions: Vec<view::TransitionWith<OperatorAction>>,
+    transitions: Vec<view::Transition>,
 }
 
 /// The row of an object that has a state.

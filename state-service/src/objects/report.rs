@@ -355,13 +355,13 @@ mod tests {
 
     #[test]
     fn a_check_is_refused_until_its_schema_is_registered() {
-        use site_attack::SiteAttack;
+        use site_attack::SiteAttackScenario;
 
         let schema = |text| Arc::new(common::avro::Schema::parse(1, text).unwrap());
-        let encoder = ReportEncoder::<SiteAttack> {
-            scenario: Arc::new(SiteAttack::new(Default::default())),
+        let encoder = ReportEncoder::<SiteAttackScenario> {
+            scenario: Arc::new(SiteAttackScenario::new(Default::default())),
             codecs: Arc::new(Codecs::new(Encoder::new(schema(common::schema::STATE))).unwrap()),
-            reports: Encoder::new(schema(SiteAttack::report_schema())),
+            reports: Encoder::new(schema(SiteAttackScenario::report_schema())),
         };
         let error = |name: &str, value: &Value, schema_id| {
             let report = json!({"object_id": "shop", "agent_id": "a", "verdict": "UNDER_ATTACK", "observed_at_ms": 7, "sequence": 1, name: value});

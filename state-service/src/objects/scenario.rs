@@ -8,16 +8,13 @@ use std::{borrow::Cow, collections::BTreeMap};
 use common::{
     avro::Schema,
     process::time::now_ms,
-    schema::{CheckCodec, ObjectState, Severity, State, UNDETERMINED, Verdict as _},
+    schema::{CheckCodec, ObjectState, Severity, UNDETERMINED, Verdict as _},
 };
 use engine::{
     runtime::store::{IdDigest, IsMarked, Store, StoreError},
     scenario::general::Scenario,
     service::Rejected,
-    voting::{
-        object::history::OperatorAction,
-        processor::{census::Census, routine, view},
-    },
+    voting::processor::{census::Census, routine, view},
 };
 use serde_json::Value;
 
@@ -27,8 +24,7 @@ use super::{
     report::{EncodedReport, ReportEncoder},
 };
 
-pub(crate) type Alarm = view::AlarmWith<ObjectState>;
-pub(crate) type Routine = routine::RoutineWith<ObjectState>;
+pub(crate) use engine::voting::processor::{routine::Routine, view::Alarm};
 /// The error says why a row is damaged.
 type RowResult<T> = Result<T, String>;
 
@@ -87,12 +83,12 @@ pub(crate) trait AnyScenario: Send + Sync {
     fn check_codec(&self) -> &CheckCodec;
 
     fn verdict(&self, row: &[u8]) -> Option<&'static str>;
-    fn state(&self, id: &str, row: &[u8]) -> RowResult<Option<State>>;
+    fn state(&self, id: &str, row: &[u8]) -> RowResult<Option<ObjectState>>;
     fn object_state(&self, id: &str, row: &[u8]) -> RowResult<Option<ObjectState>>;
     fn alarm(&self, id: &str, row: &[u8], now_ms: i64) -> RowResult<Option<Alarm>>;
     fn routine(&self, id: &str, row: &[u8], now_ms: i64) -> RowResult<Option<Routine>>;
     fn until_ms(&self, row: &[u8]) -> Option<i64>;
-    fn transitions(&self, row: &[u8]) -> RowResult<Vec<view::TransitionWith<OperatorAction>>>;
+    fn transitions(&self, row: &[u8]) -> RowResult<Vec<view::Transition>>;
     fn votes_needed(&self, row: &[u8]) -> RowResult<BTreeMap<&'static str, Option<u32>>>;
     fn agents_needed(&self, row: &[u8]) -> RowResult<BTreeMap<&'static str, Option<usize>>>;
 
@@ -201,16 +197,16 @@ impl<S: Scenario> AnyScenario for TypedScenario<S> {
         view::verdict::<S>(row)
     }
 
-    fn state(&self, id: &str, row: &[u8]) -> RowResult<Option<State>> {
-        view::state::<S>(id, row)
+    fn state(&self, id: &str, row: &[u8]) -> RowResult<Option<ObjectState>> {
+        view::stored_state::<S>(id, row)
     }
 
     fn object_state(&self, id: &str, row: &[u8]) -> RowResult<Option<ObjectState>> {
-        view::object_state(&*self.0.scenario, Some(&self.0.codecs), id, row, now_ms())
+        view::state(&*self.0.scenario, &self.0.codecs, id, row, now_ms())
     }
 
     fn alarm(&self, id: &str, row: &[u8], now_ms: i64) -> RowResult<Option<Alarm>> {
-        view::alarm_with(&*self.0.scenario, &self.0.codecs, id, row, now_ms)
+        view::alarm(&*self.0.scenario, &self.0.codecs, id, row, now_ms)
     }
 
     fn routine(&self, id: &str, row: &[u8], now_ms: i64) -> RowResult<Option<Routine>> {
@@ -218,10 +214,10 @@ impl<S: Scenario> AnyScenario for TypedScenario<S> {
     }
 
     fn until_ms(&self, row: &[u8]) -> Option<i64> {
-        routine::until_ms_with(&*self.0.scenario, &self.0.codecs, row)
+        routine::until_ms(&*self.0.scenario, &self.0.codecs, row)
     }
 
-    fn transitions(&self, row: &[u8]) -> RowResult<Vec<view::TransitionWith<OperatorAction>>> {
+    fn transitions(&self, row: &[u8]) -> RowResult<Vec<view::Transition>> {
         view::transitions::<S>(row)
     }
 
@@ -271,16 +267,18 @@ impl<S: Scenario> AnyScenario for TypedScenario<S> {
 }
 
 #[cfg(test)]
-pub(crate) fn site_attack() -> TypedScenario<site_attack::SiteAttack> {
+pub(crate) fn site_attack() -> TypedScenario<site_attack::SiteAttackScenario> {
     use common::avro::{Encoder, registry::Registry};
-    use engine::{scenario::majority::Rules, voting::processor::Codecs};
-    use site_attack::SiteAttack;
+    use engine::{scenario::majority::EdgeRules, voting::processor::Codecs};
+    use site_attack::SiteAttackScenario;
 
     let registry = Registry::offline();
     let states = registry.remember(1, common::schema::STATE).unwrap();
-    let reports = registry.remember(2, SiteAttack::report_schema()).unwrap();
+    let reports = registry
+        .remember(2, SiteAttackScenario::report_schema())
+        .unwrap();
     TypedScenario(ReportEncoder {
-        scenario: SiteAttack::new(Rules::default()).into(),
+        scenario: SiteAttackScenario::new(EdgeRules::default()).into(),
         codecs: Codecs::new(Encoder::new(states)).unwrap().into(),
         reports: Encoder::new(reports),
     })

@@ -14,7 +14,7 @@ impl Launcher {
     /// `factory` creates the processor of a partition.
     pub(crate) fn new<P: Processor>(factory: ProcessorFactory<P>) -> Self {
         Self(Box::new(|settings, options| {
-            Instance::start_with(with_factory(settings, factory), options)
+            Instance::start(with_factory(settings, factory), options)
         }))
     }
 

@@ -28,7 +28,7 @@ use crate::{
     agents::{AgentService, checkpoint, monitor, replicas, senders::SenderLog},
     api::{context::ScenarioApp, routes},
     cluster::Cluster,
-    config::{Common, Config, ProgramSettings},
+    config::{Common, Config},
     incidents::{IncidentService, archive::IncidentArchive, repair, rule_set::RuleSet, rules},
     objects::{ObjectService, legacy_urls, scenario::AnyScenario, writer::ReportsWriter},
     watch::feed::{OutputDecoder, TransitionFeed},
@@ -40,23 +40,12 @@ use crate::{
 /// The service cannot start or continue, for example because its address is in use, or a topic has wrong settings. If
 /// the brokers or the registry do not answer, the service waits instead of failing.
 pub async fn run<S: Scenario>(config: Config<S>, shutdown: Shutdown) -> anyhow::Result<()> {
-    let settings = ProgramSettings {
-        config,
-        installed_scenarios: Vec::new(),
-        installed_instances: 1,
-        page_links: Vec::new(),
-        sites: Vec::new(),
-        ignored_rules: Vec::new(),
-        trusted_proxies: Vec::new(),
-        address_header: None,
-        source_topic: None,
-    };
-    run_with(settings, None, shutdown).await
+    run_with(config, None, shutdown).await
 }
 
 /// `flags` are the rules in `settings` as texts, if they are known.
 pub(crate) async fn run_with<S: Scenario>(
-    settings: ProgramSettings<S>,
+    settings: Config<S>,
     flags: Option<Vec<String>>,
     shutdown: Shutdown,
 ) -> anyhow::Result<()> {

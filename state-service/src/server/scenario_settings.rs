@@ -17,7 +17,7 @@ use super::{launcher::Launcher, schemas::RegisteredSchemas, stored_rules::Stored
 use crate::{
     agents::{AgentsNeeded, list::AgentRules},
     api::{routes::ReportShape, scenarios::InstalledScenarios},
-    config::{Common, ProgramSettings},
+    config::{Common, Config},
     hooks::Hooks,
     incidents::{
         rule_set::RuleSet,
@@ -59,68 +59,64 @@ pub(crate) struct ApiSettings {
 }
 
 impl ScenarioSettings {
-    /// `flags` are the rules in `settings` as texts, if they are known.
+    /// `flags` are the rules in `config` as texts, if they are known.
     ///
     /// # Errors
     /// A mapping has a mistake.
     pub(crate) fn of<S: Scenario>(
-        settings: &ProgramSettings<S>,
+        config: &Config<S>,
         flags: Option<Vec<String>>,
     ) -> anyhow::Result<Self> {
-        let config = &settings.config;
-        let scenario = Arc::new(S::new(config.rules.clone()));
+        let scenario = Arc::new(S::new(config.rules.scenario.clone()));
         let weights = weights_in(flags.iter().flatten().map(String::as_str));
         let agents_needed = AgentsNeeded::by_rules_of(Arc::clone(&scenario), weights);
         let file = scenario.rule_file().map(str::to_owned);
         let written_rules = flags.map(|flags| RuleSet { flags, file });
         Ok(Self {
             name: S::name(),
-            common: config.common(),
-            address_header: settings.address_header.clone(),
-            processes: settings.installed_scenarios.len().max(1)
-                * usize::from(settings.installed_instances),
+            common: config.common.clone(),
+            address_header: config.address_header.clone(),
+            processes: config.installed_scenarios.len().max(1)
+                * usize::from(config.installed_instances),
             signing_keys: config.signing_keys.clone(),
-            source_topic: settings.other_source_topic().map(str::to_owned),
+            source_topic: config.other_source_topic().map(str::to_owned),
             report: ReportShape::of::<S>(),
             stored_rules: StoredRules::of::<S>(),
-            rules_id: config.rule_flags().id(written_rules.as_ref()),
+            rules_id: config.rules.id(written_rules.as_ref()),
             written_rules,
-            forgets: config.forget_after.is_some() || scenario.forget_after_ms().is_some(),
-            api: ApiSettings::of(settings, agents_needed)?,
-            factory: Box::new(TypedFactory::new(settings, scenario)),
+            forgets: config.rules.forget_after.is_some() || scenario.forget_after_ms().is_some(),
+            api: ApiSettings::of(config, agents_needed)?,
+            factory: Box::new(TypedFactory::new(config, scenario)),
         })
     }
 }
 
 impl ApiSettings {
-    fn of<S: Scenario>(
-        settings: &ProgramSettings<S>,
-        agents_needed: AgentsNeeded,
-    ) -> anyhow::Result<Self> {
-        let config = &settings.config;
+    fn of<S: Scenario>(config: &Config<S>, agents_needed: AgentsNeeded) -> anyhow::Result<Self> {
         Ok(Self {
-            hooks: read_hooks(settings)?,
+            hooks: read_hooks(config)?,
             agent_rules: AgentRules {
                 agents_needed: Some(agents_needed),
                 ..config.agent_rules()
             },
             max_skew_ms: as_ms(config.max_skew),
-            max_validity_ms: as_ms(config.max_validity),
+            max_validity_ms: as_ms(config.rules.max_validity),
             notifier_urls: config.notifier_urls.clone(),
             scenarios: InstalledScenarios::new(
-                &settings.installed_scenarios,
+                &config.installed_scenarios,
                 config.application_id(),
-                &settings.page_links,
+                &config.page_links,
             ),
         })
     }
 }
 
-fn read_hooks<S: Scenario>(settings: &ProgramSettings<S>) -> anyhow::Result<Hooks> {
-    let hooks = (settings.config.read_mappings())
-        .and_then(|all| all.with_sites(&settings.sites))
-        .map(|all| all.with_ignored_rules(&settings.ignored_rules))
-        .map(|all| all.with_proxies(&settings.trusted_proxies))
+fn read_hooks<S: Scenario>(config: &Config<S>) -> anyhow::Result<Hooks> {
+    let hooks = config
+        .read_mappings()
+        .and_then(|all| all.with_sites(&config.sites))
+        .map(|all| all.with_ignored_rules(&config.ignored_rules))
+        .map(|all| all.with_proxies(&config.trusted_proxies))
         .map_err(|errors| anyhow::anyhow!(errors.join("; ")))?;
     // Only `validate` refuses these, because a service that has run with such a mapping must still start.
     for mistake in hooks.unreadable::<S::Report>() {
@@ -158,14 +154,13 @@ pub(crate) struct TypedFactory<S: Scenario> {
 }
 
 impl<S: Scenario> TypedFactory<S> {
-    pub(crate) fn new(settings: &ProgramSettings<S>, scenario: Arc<S>) -> Self {
-        let config = &settings.config;
+    pub(crate) fn new(config: &Config<S>, scenario: Arc<S>) -> Self {
         Self {
             scenario,
-            rules: Arc::new(config.rule_flags()),
+            rules: Arc::new(config.rules.clone()),
             max_skew_ms: as_ms(config.max_skew),
             checks_signatures: config.signing_keys.is_some(),
-            has_source_topic: settings.other_source_topic().is_some(),
+            has_source_topic: config.other_source_topic().is_some(),
         }
     }
 

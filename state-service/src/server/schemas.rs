@@ -32,7 +32,7 @@ pub(crate) async fn client(args: &registry::RegistryArgs) -> anyhow::Result<Regi
 
 pub(crate) struct RegisteredSchemas {
     pub(crate) registry: Registry,
-    pub(crate) states: Encoder<schema::State>,
+    pub(crate) states: Encoder<schema::ObjectState>,
     pub(crate) incident_events: Encoder<schema::IncidentEvent>,
     pub(crate) mutes: Encoder<schema::MutesInForce>,
     pub(crate) dead_letters: Encoder<schema::DeadLetter>,
@@ -154,7 +154,7 @@ mod tests {
     use clap::Parser as _;
     use engine::scenario::general::Scenario as _;
     use serde_json::json;
-    use site_attack::SiteAttack;
+    use site_attack::SiteAttackScenario;
 
     use super::*;
     use crate::config::Config;
@@ -172,14 +172,14 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         tokio::spawn(axum::serve(listener, Router::new().fallback(answer)).into_future());
-        let config = Config::<SiteAttack>::parse_from([
+        let config = Config::<SiteAttackScenario>::parse_from([
             "test",
             "--bootstrap-servers=unused",
             "--schema-registry-url",
             &url,
         ]);
-        let registry = Registry::new(&config.registry).unwrap();
-        let codec = CheckCodec::new(SiteAttack::report_schema()).unwrap();
+        let registry = Registry::new(&config.common.registry).unwrap();
+        let codec = CheckCodec::new(SiteAttackScenario::report_schema()).unwrap();
 
         let slot = register_checks(
             &registry,

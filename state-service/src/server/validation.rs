@@ -9,7 +9,7 @@ use engine::scenario::general::Scenario;
 
 use crate::{
     agents::keys::KeyFiles,
-    config::{Common, ProgramSettings},
+    config::{Common, Config},
 };
 
 /// `name` is the default application id.
@@ -26,20 +26,19 @@ pub(crate) fn of_service(settings: &Common, name: &str) -> Result<String> {
     Ok(application_id.to_owned())
 }
 
-pub(crate) async fn of_scenario<S: Scenario>(settings: &ProgramSettings<S>) -> Result<String> {
-    let config = &settings.config;
+pub(crate) async fn of_scenario<S: Scenario>(config: &Config<S>) -> Result<String> {
     let mappings = config
         .read_mappings()
         .map_err(|errors| anyhow::anyhow!(errors.join("; ")))?;
     let unreadable = mappings.unreadable::<S::Report>();
     anyhow::ensure!(unreadable.is_empty(), "{}", unreadable.join("; "));
     let keys = KeyFiles {
-        access: Access::read(&config.access)?,
+        access: Access::read(&config.common.access)?,
         path: config.signing_keys.clone(),
         application_id: config.application_id().to_owned(),
     };
     drop(keys.read()?);
-    let application_id = of_service(&config.common(), S::name())?;
+    let application_id = of_service(&config.common, S::name())?;
     note("ids and reports get a hash in place of the query of a URL");
     note("a mute without expires_in ends after a day");
     Ok(application_id)

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use common::schema::State;
+use common::schema::ObjectState;
 use native_tls::TlsConnector;
 use reqwest::{Client, ClientBuilder, Method, StatusCode};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -83,7 +83,7 @@ pub struct Report {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Page {
     /// The states of the objects on this page.
-    pub objects: Vec<State>,
+    pub objects: Vec<ObjectState>,
     /// Value of the parameter `after` that returns the next page; `None` on the last page.
     pub next: Option<String>,
 }
@@ -226,7 +226,7 @@ impl Api {
     ///
     /// # Errors
     /// The service does not answer, or answers with an error.
-    pub async fn get(&self, id: &str) -> Result<Option<State>> {
+    pub async fn get(&self, id: &str) -> Result<Option<ObjectState>> {
         let answer = self.request(Method::GET, &object(id), None).await?;
         if answer.status == StatusCode::NOT_FOUND {
             return Ok(None);
@@ -238,7 +238,7 @@ impl Api {
     ///
     /// # Errors
     /// The service does not know the object, or does not answer.
-    pub async fn state(&self, id: &str) -> Result<State> {
+    pub async fn state(&self, id: &str) -> Result<ObjectState> {
         let state = self.get(id).await?;
         state.with_context(|| format!("{id} is not known"))
     }

@@ -21,7 +21,10 @@ impl Metrics {
     /// Number of changelog records that the instance has read, for its own partitions and as a standby. Both count,
     /// because an instance that waits for the previous owner reads the changelog like a standby.
     pub fn changelog_records_read(&self) -> f64 {
-        let counters = ["restored_records_total", "followed_records_total"];
+        let counters = [
+            "shared_state_restored_records_total",
+            "shared_state_standby_records_total",
+        ];
         counters.iter().map(|name| self.sum(name, &[])).sum()
     }
 

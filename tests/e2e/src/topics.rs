@@ -12,7 +12,7 @@ use common::{
     },
     kafka::{self, Consumer, KafkaArgs, RecordWriter, topics::TopicNames},
     now_ms,
-    schema::{self, Basis, Cause, DeadLetter, SiteAttackReport, State},
+    schema::{self, Basis, Cause, DeadLetter, ObjectState, SiteAttackReport},
 };
 use rdkafka::admin::{
     AdminClient, AdminOptions, AlterConfig, NewPartitions, NewTopic, ResourceSpecifier,
@@ -334,7 +334,7 @@ impl Topics {
     ///
     /// # Errors
     /// The topic cannot be read, or a record cannot be decoded.
-    pub async fn states(&self) -> Result<Vec<(Record, Option<State>)>> {
+    pub async fn states(&self) -> Result<Vec<(Record, Option<ObjectState>)>> {
         self.decoded(&self.names.states, schema::STATE).await
     }
 
@@ -342,7 +342,7 @@ impl Topics {
     ///
     /// # Errors
     /// Fails like [`Self::states`].
-    pub async fn states_of(&self, id: &str) -> Result<Vec<Option<State>>> {
+    pub async fn states_of(&self, id: &str) -> Result<Vec<Option<ObjectState>>> {
         let all = self.states().await?.into_iter();
         let own = all.filter(|(record, _)| record.key.as_deref() == Some(id.as_bytes()));
         Ok(own.map(|(_, state)| state).collect())
@@ -451,8 +451,8 @@ impl Topics {
 }
 
 /// A state without votes, as a state service publishes it now. `before` is the previous state of the object.
-pub fn published(object_id: &str, verdict: &str, before: Option<&State>) -> State {
-    State {
+pub fn published(object_id: &str, verdict: &str, before: Option<&ObjectState>) -> ObjectState {
+    ObjectState {
         object_id: object_id.to_owned(),
         scenario: "site-attack".to_owned(),
         verdict: verdict.to_owned(),
@@ -470,6 +470,8 @@ pub fn published(object_id: &str, verdict: &str, before: Option<&State>) -> Stat
         verdict_since_ms: None,
         why: None,
         unit: None,
+        kept_until_ms: None,
+        fields: None,
         incident: None,
     }
 }

@@ -29,8 +29,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use common::schema::{
-    Basis, Cause, CheckFields, Incident, Override, SetState, Severity, SiteAttackReport,
-    SiteAttackVerdict, State, UNDETERMINED, Verdict as _, Vote,
+    Basis, Cause, CheckFields, Incident, ObjectState, Override, SetState, Severity,
+    SiteAttackReport, SiteAttackVerdict, UNDETERMINED, Verdict as _, Vote,
 };
 
 /// The settings on which the decisions depend.
@@ -69,7 +69,7 @@ pub enum Effect {
     /// The service must not publish anything.
     Silent,
     /// The service must publish this state.
-    Transition(Box<State>),
+    Transition(Box<ObjectState>),
     /// The service must publish a tombstone, because the object was deleted.
     Tombstone,
 }
@@ -216,7 +216,7 @@ impl Object {
 
     /// Checks the published state `found` against `expected`, the model's state for the same transition. Also remembers
     /// the published rate.
-    pub fn explains(&mut self, expected: &State, found: &State) -> bool {
+    pub fn explains(&mut self, expected: &ObjectState, found: &ObjectState) -> bool {
         let Some(published) = &mut self.published else {
             return false;
         };
@@ -336,7 +336,7 @@ impl Object {
             previous: before.map(|p| p.verdict),
             rates: (lowest, highest),
         };
-        let state = State {
+        let state = ObjectState {
             object_id: id.to_owned(),
             scenario: rules.scenario.clone(),
             verdict: verdict.to_owned(),
@@ -354,6 +354,8 @@ impl Object {
             verdict_since_ms: None,
             why: None,
             unit: None,
+            kept_until_ms: None,
+            fields: None,
             incident: None,
         };
         self.published = Some(published);
@@ -367,7 +369,7 @@ impl Object {
     }
 
     /// Publishes the unchanged state again if `found` is such a state, and if no attack is open at its time.
-    pub fn repeat(&mut self, rules: &Rules, id: &str, found: &State) -> Effect {
+    pub fn repeat(&mut self, rules: &Rules, id: &str, found: &ObjectState) -> Effect {
         let at_ms = found.since_ms;
         let is_open = |heard: &Arc<Heard>| heard.expiry_ms > at_ms && heard.is_open(at_ms);
         if !ends_silent_incident(found) || !self.was_attacked || self.checks.iter().any(is_open) {
@@ -395,7 +397,7 @@ impl Object {
 }
 
 /// Can the service have published this state only to end an incident whose agents were silent?
-pub fn ends_silent_incident(state: &State) -> bool {
+pub fn ends_silent_incident(state: &ObjectState) -> bool {
     let has_just_ended = |incident: &Incident| incident.ended_ms == Some(state.since_ms);
     state.basis == Basis::NoQuorum
         && state.cause != Cause::Override
@@ -500,8 +502,8 @@ pub fn kind_of(rate: i64) -> String {
 
 /// Returns the state without its evidence, which the model does not know exactly, and without the time since which the
 /// object has had its verdict, which the model does not track.
-pub fn without_evidence(state: &State) -> State {
-    State {
+pub fn without_evidence(state: &ObjectState) -> ObjectState {
+    ObjectState {
         evidence: None,
         verdict_since_ms: None,
         why: None,

@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result};
 use common::{
     avro::{Decoder, Schema, wire},
     kafka::{self, KafkaArgs, partitioner::partition_of},
-    schema::{ObjectState, STATE, State},
+    schema::{ObjectState, STATE},
 };
 use parking_lot::{Mutex, MutexGuard};
 use rdkafka::consumer::Consumer as _;
@@ -110,7 +110,7 @@ impl Probes {
             all.add_partition_offset(topic, partition, Offset::Beginning)?;
         }
         consumer.assign(&all)?;
-        let decoder = Decoder::<State>::new(STATE)?;
+        let decoder = Decoder::<ObjectState>::new(STATE)?;
         let schema = Schema::parse(0, STATE)?;
         let (probes, topic) = (Arc::clone(self), topic.to_owned());
         let look = move || {
@@ -196,7 +196,7 @@ impl Probes {
         self.over.store(true, Ordering::Release);
     }
 
-    fn seen(&self, state: &State) {
+    fn seen(&self, state: &ObjectState) {
         let note = state.override_.as_ref().and_then(|o| o.note.as_deref());
         let number = note.and_then(|note| note.strip_prefix("probe-")?.parse::<usize>().ok());
         let mut sent = self.lock();

@@ -4,7 +4,7 @@ use anyhow::Result;
 use common::{
     avro::{Decoder, wire},
     kafka::{KafkaArgs, RecordWriter},
-    schema::{INCIDENT_EVENT, IncidentEvent, STATE, State},
+    schema::{INCIDENT_EVENT, IncidentEvent, ObjectState, STATE},
 };
 use e2e::Application;
 use rdkafka::producer::FutureRecord;
@@ -13,7 +13,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::checker::{Class, Finding};
 
 /// The mistakes that are planted, each in another record.
-const IN_STATES: [fn(&mut State); 10] = [
+const IN_STATES: [fn(&mut ObjectState); 10] = [
     |state| state.verdict.push('X'),
     |state| state.previous_verdict = Some("X".to_owned()),
     |state| state.since_ms += 1,

@@ -185,7 +185,6 @@ impl Registry {
         self.known.write().insert(id, Arc::new(original));
     }
 
-    /// Unstable: only for the crates of this workspace.
     ///
     /// # Errors
     /// The registry does not answer, or refuses this user.
@@ -195,8 +194,6 @@ impl Registry {
     }
 
     /// The ids whose last comparison has shown a difference.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     #[must_use]
     pub fn drifts(&self) -> BTreeMap<u32, SchemaDrift> {
@@ -259,8 +256,6 @@ impl Registry {
     /// Registers each schema again whose id this process writes, and the registry has lost. Its encoders then write the new id.
     /// Does nothing while a [refill](Self::refill) may bring the old ids back.
     ///
-    /// Unstable: only for the crates of this workspace.
-    ///
     /// # Errors
     /// The registry does not answer, or refuses a schema.
     #[doc(hidden)]
@@ -274,8 +269,6 @@ impl Registry {
     }
 
     /// The ids that the registry has lost, while this process writes records of the same name with ids that it knows.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     #[must_use]
     pub fn superseded_ids(&self) -> Vec<u32> {

@@ -26,8 +26,6 @@ use tokio::sync::Semaphore;
 use tokio_native_tls::TlsAcceptor;
 
 use super::Problem;
-#[doc(hidden)]
-pub use crate::compat::in_http_access::*;
 use crate::process::config::secret::Secret;
 
 mod anonymous;
@@ -197,8 +195,6 @@ impl Access {
     }
 
     /// Like [`Self::read`], for a server that listens on `address`.
-    ///
-    /// Unstable: only for the crates of this workspace.
     ///
     /// # Errors
     /// Also fails if other machines could connect, and there is no access file.

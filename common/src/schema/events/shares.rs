@@ -10,8 +10,6 @@ use super::{
 };
 
 /// How a list of clients begins the name of those that a proxy hides.
-///
-/// Unstable: only for the crates of this workspace.
 #[doc(hidden)]
 pub const BEHIND_PROXY: &str = "unknown clients behind";
 /// With this many counters, the share of a client is too low by less than two percentage points.
@@ -27,8 +25,6 @@ const REQUESTS: &str = "requests";
 const ANSWERS: &str = "answers";
 
 /// Counts the requests of each client. Hooks and `backtest` both use it, so that they name the same clients.
-///
-/// Unstable: only for the crates of this workspace.
 #[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientCounts(MostFrequent<COUNTED_CLIENTS>);
@@ -58,8 +54,6 @@ impl ClientCounts {
 }
 
 /// Such as `/login (98 %)`; `None` for less than one percent.
-///
-/// Unstable: only for the crates of this workspace.
 #[doc(hidden)]
 #[must_use]
 pub fn with_share(text: &str, count: u64, total: u64) -> Option<String> {

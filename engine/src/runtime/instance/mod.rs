@@ -111,7 +111,7 @@ impl<P> InstanceSettings<P> {
     }
 }
 
-/// Settings of an instance that have defaults. Unlike [`InstanceSettings`], this struct can get more fields in later releases.
+/// Settings of an instance that have defaults.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct InstanceOptions {
@@ -126,8 +126,6 @@ pub struct InstanceOptions {
     /// outputs or a request [waits for it](Query::wait_until_applied).
     pub adapts_to_load: bool,
     /// Do records come from another topic? Then time passes only as far as [`Query::set_copied_until`] says.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     pub awaits_copies: bool,
 }
@@ -158,15 +156,7 @@ impl Instance {
     ///
     /// # Errors
     /// Fails if a thread or a Kafka client cannot be started.
-    pub fn start<P: Processor>(settings: InstanceSettings<P>) -> anyhow::Result<Self> {
-        Self::start_with(settings, InstanceOptions::default())
-    }
-
-    /// Like [`Self::start`], with other options than the default ones.
-    ///
-    /// # Errors
-    /// Fails if a thread or a Kafka client cannot be started.
-    pub fn start_with<P: Processor>(
+    pub fn start<P: Processor>(
         settings: InstanceSettings<P>,
         options: InstanceOptions,
     ) -> anyhow::Result<Self> {

@@ -78,8 +78,6 @@ impl PartitionFates {
     }
 
     /// The lost records whose agent may be unknown, such as those that cannot be decoded.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     #[must_use]
     pub fn anonymous(&self) -> &Fates {

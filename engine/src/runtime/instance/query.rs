@@ -236,8 +236,6 @@ impl Query {
 
     /// Says up to which time the records of the source topic were copied, in ms since 1970. No partition is complete beyond
     /// that time. Only for an instance that [awaits copies](super::InstanceOptions::awaits_copies).
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     pub fn set_copied_until(&self, at_ms: i64) {
         self.copied.set(at_ms);

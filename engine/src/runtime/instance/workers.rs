@@ -144,7 +144,7 @@ impl<P: Processor> Workers<P> {
             failure: health.of_worker(number).cloned(),
         };
         let report = self.report.clone();
-        let orders = worker::start_with(settings, self.shared.clone(), move |update| {
+        let orders = worker::start(settings, self.shared.clone(), move |update| {
             drop(report.send(ControllerMessage::Worker(number, update)));
         })?;
         self.running.insert(

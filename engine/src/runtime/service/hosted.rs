@@ -14,8 +14,6 @@ use super::{Context, Event, Failure, Processor, Reason, Record, Rejected, Servic
 const SET_VALUE_NAME: &str = "sharedstate.command.SetValue";
 
 /// Rejects a command that lacks a required signature. It gets the value, the signature and the time of the record.
-///
-/// Unstable: only for the crates of this workspace.
 #[doc(hidden)]
 pub type SignatureCheck =
     Arc<dyn Fn(&[u8], Option<Signature>, i64) -> Result<(), Rejected> + Send + Sync>;

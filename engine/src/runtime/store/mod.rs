@@ -46,7 +46,6 @@ pub mod rows;
 mod running_digest;
 mod secondary_index;
 mod shared;
-/// Unstable: only for the crates of this workspace.
 #[doc(hidden)]
 pub mod sorted_runs;
 mod table_file;
@@ -60,8 +59,6 @@ pub use folder::{DiscardReason, MAX_OFFLINE_MS, StoreFolder, too_old};
 pub(crate) use key_filter::KeyFilter;
 pub use keys::{DIGEST, FIRST_OBJECT_LAYOUT, OBJECT, OBJECT_LAYOUT, SOURCE, TIMER, row_key};
 
-#[doc(hidden)]
-pub use crate::compat::in_store::*;
 pub(crate) use running_digest::RunningDigest;
 pub use secondary_index::IsMarked;
 pub use shared::StoreResources;

@@ -114,12 +114,6 @@ impl<P: Processor> Task<P> {
         (rows, class_changes)
     }
 
-    /// The name of [`Self::close_epoch`] in the first release.
-    #[doc(hidden)]
-    pub fn cut(&mut self) -> Option<Arc<TaskEpoch>> {
-        self.close_epoch()
-    }
-
     /// Call this when the closed epoch is committed and written to the store.
     pub fn committed(&mut self) {
         let staged = self.epochs.staged.take();

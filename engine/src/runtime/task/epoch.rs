@@ -63,14 +63,6 @@ impl TaskEpoch {
     }
 }
 
-impl Store {
-    /// The name of [`TaskEpoch::apply_to`] in the first release.
-    #[doc(hidden)]
-    pub fn apply_epoch(&self, epoch: &TaskEpoch, position: i64) -> Result<(), StoreError> {
-        epoch.apply_to(self, position)
-    }
-}
-
 /// Everything that one transaction of a worker commits.
 #[derive(Debug, Default)]
 pub struct Epoch {
@@ -99,18 +91,13 @@ pub enum Destination {
     States,
     /// The dead-letter topic, with the reason why the record could not be processed.
     DeadLetters(Reason),
-    /// The same as [`Self::ARCHIVE`]. Programs of earlier releases import this name, which only a variant allows.
-    Incidents,
+    /// The optional archive topic, on the partition of the key. Without that topic, the output is dropped.
+    Archive,
     /// The source topic, for a record that must be processed on another partition.
     Source {
         /// The partition that the key belongs to.
         partition: u32,
     },
-}
-
-impl Destination {
-    /// The optional archive topic, on the partition of the key. Without that topic, the output is dropped.
-    pub const ARCHIVE: Self = Self::Incidents;
 }
 
 /// Records for all topics except the changelog, in the order in which they were added.

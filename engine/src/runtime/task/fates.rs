@@ -68,8 +68,6 @@ impl Fates {
     }
 
     /// When a report was last lost.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     #[must_use]
     pub fn last_lost_ms(&self) -> Option<i64> {
@@ -77,8 +75,6 @@ impl Fates {
     }
 
     /// The times of the first and the last loss since a report last counted.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     #[must_use]
     pub fn losses_in_a_row(&self) -> Option<(i64, i64)> {

@@ -180,14 +180,7 @@ impl From<Failure> for WorkerError {
 ///
 /// # Errors
 /// Fails if the thread cannot be started.
-pub fn start<P: Processor>(
-    settings: WorkerSettings<P>,
-    report: impl Fn(WorkerEvent) + Send + 'static,
-) -> anyhow::Result<mpsc::Sender<WorkerCommand>> {
-    start_with(settings, WorkerOptions::default(), report)
-}
-
-pub(crate) fn start_with<P: Processor>(
+pub(crate) fn start<P: Processor>(
     settings: WorkerSettings<P>,
     options: WorkerOptions,
     report: impl Fn(WorkerEvent) + Send + 'static,

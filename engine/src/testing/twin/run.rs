@@ -79,7 +79,7 @@ impl<S: Scenario> TwinRun<S> {
                 .map(|(key, row)| (CHANGELOG, Some(key), row));
             let outputs = epoch.outputs.iter().map(|output| match output.to {
                 Destination::States => (STATES, output.key, output.value),
-                Destination::ARCHIVE => (INCIDENTS, output.key, output.value),
+                Destination::Archive => (INCIDENTS, output.key, output.value),
                 _ => (DEAD_LETTERS, output.key, output.value),
             });
             for (topic, key, value) in outputs.chain(rows) {

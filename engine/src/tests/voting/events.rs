@@ -9,7 +9,7 @@ use crate::{
     voting::object::StoredCheck,
 };
 use common::schema::{
-    CheckFields, Phase, SiteAttackReport, SiteAttackVerdict, State, WithdrawVote,
+    CheckFields, ObjectState, Phase, SiteAttackReport, SiteAttackVerdict, WithdrawVote,
 };
 
 use super::Sites;
@@ -61,7 +61,7 @@ impl Site {
         }
     }
 
-    fn state(&mut self) -> State {
+    fn state(&mut self) -> ObjectState {
         self.0.state(SITE).unwrap()
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::schema::{SetAcknowledgement, SetSilence, State};
+use common::schema::{ObjectState, SetAcknowledgement, SetSilence};
 use proptest::prelude::*;
 
 use super::*;
@@ -225,7 +225,7 @@ proptest! {
         let mut model = Model::default();
         let (mut committed, mut committed_ms) = (model.clone(), driver.now_ms());
         let mut last: Option<SiteAttackReport> = None;
-        let mut published: Option<State> = None;
+        let mut published: Option<ObjectState> = None;
         for step in steps {
             let now_ms = driver.now_ms();
             match step {
@@ -321,7 +321,7 @@ proptest! {
         driver.assert_derived();
         let expected = model.verdict(&rules, driver.now_ms());
         prop_assert_eq!(state.as_ref().map(|s| (s.verdict.clone(), s.basis)), expected);
-        let notes = |state: &State| (state.verdict.clone(), state.acknowledgement.clone(), state.silence.clone());
+        let notes = |state: &ObjectState| (state.verdict.clone(), state.acknowledgement.clone(), state.silence.clone());
         prop_assert_eq!(published.as_ref().map(notes), state.as_ref().map(notes));
         if let Some(state) = state {
             prop_assert_eq!(state.acknowledgement.map(|a| a.expires_at_ms), model.acknowledged);

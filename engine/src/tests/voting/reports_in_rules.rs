@@ -12,7 +12,11 @@ use crate::{
     runtime::task::processor::Value as _,
     scenario::{Case, Decision, Fields, Opinion, Scenario, majority},
     testing::{TestDriver, twin::Twins},
-    voting::{agents::activity::AgentActivity, object::Object, processor::view},
+    voting::{
+        agents::activity::AgentActivity,
+        object::Object,
+        processor::{Codecs, view},
+    },
 };
 
 /// A site is under attack if agents report two kinds of attack.
@@ -166,7 +170,8 @@ fn a_state_has_no_fields_while_a_report_cannot_be_read() {
     let mut row = Vec::new();
     let object: Object<TwoKinds> = driver.value(SITE).unwrap();
     object.encode(&mut row);
-    let state = view::object_state(&TwoKinds, None, SITE, &row, T0);
+    let without_registry = Codecs::new(driver.processor().codecs.state.clone()).unwrap();
+    let state = view::state(&TwoKinds, &without_registry, SITE, &row, T0);
     assert_eq!(state.unwrap().unwrap().fields, None);
 }
 

@@ -82,7 +82,7 @@ fn objects_without_anything_new_are_stored_as_in_the_first_release() {
         assert_eq!(row(&read), expected);
         assert_eq!(Object::<Sites>::timer_ms(expected), Some(T0 + FRESHNESS_MS));
         let stored = StoredObject::decode(expected).unwrap();
-        let state = view::state::<Sites>("o", expected).unwrap().unwrap();
+        let state = view::stored_state::<Sites>("o", expected).unwrap().unwrap();
         assert_eq!(
             (state.version, state.votes.len(), state.incident),
             (2, 2, None)
@@ -202,7 +202,7 @@ fn incidents_are_stored_only_if_all_instances_can_read_them() {
             written.escape_ascii().to_string(),
             expected.escape_ascii().to_string()
         );
-        let read = view::state::<Sites>(SITE, expected).unwrap();
+        let read = view::stored_state::<Sites>(SITE, expected).unwrap();
         assert_eq!(read, driver.transitions().pop().unwrap().1);
         assert_eq!(read.unwrap().incident.is_some(), layout == 6);
         assert_eq!(StoredObject::decode(expected).unwrap().transitions.len(), 4);
@@ -240,7 +240,7 @@ fn checks_are_stored_in_front_of_the_other_parts() {
         WITH_CHECKS
     );
     assert_eq!(
-        view::state::<Sites>(SITE, WITH_CHECKS),
+        view::stored_state::<Sites>(SITE, WITH_CHECKS),
         Ok(driver.state(SITE))
     );
     assert_eq!(Object::<Sites>::timer_ms(WITH_CHECKS), Some(T0 + 9_000));
@@ -299,7 +299,13 @@ fn mutes_and_withdrawals_are_stored() {
         [WITH_EXCLUSIONS, &[PARTITION, &[0]].concat()].map(|row| row.escape_ascii().to_string())
     );
     assert_eq!(
-        view::state_with_why(&scenario, SITE, WITH_EXCLUSIONS, T0),
+        view::state(
+            &scenario,
+            &driver.processor().codecs,
+            SITE,
+            WITH_EXCLUSIONS,
+            T0
+        ),
         Ok(driver.state(SITE))
     );
     for cut in 0..WITH_EXCLUSIONS.len() {
@@ -361,7 +367,7 @@ mod fuzz {
                 bytes.splice(at..(at + removed).min(bytes.len()), added);
             }
             _ = (Object::<Sites>::timer_ms(&bytes), view::is_unusual::<Sites>(&bytes));
-            drop((StoredObject::decode(&bytes), view::state::<Sites>("o", &bytes)));
+            drop((StoredObject::decode(&bytes), view::stored_state::<Sites>("o", &bytes)));
             if let Ok(object) = Object::<Sites>::decode(&bytes) {
                 prop_assert!(Object::<Sites>::decode(&row(&object)).is_ok());
             }

@@ -10,7 +10,6 @@ use crate::{
 use common::schema::{
     Cause, CheckFields, Event, MuteAgent, ObjectState, Phase, SetAcknowledgement, SiteAttackReport,
     SiteAttackVerdict::{self, Clear, UnderAttack},
-    State,
 };
 
 use super::Sites;
@@ -143,7 +142,7 @@ impl<S: SiteScenario> Site<S> {
         });
     }
 
-    fn state(&mut self) -> State {
+    fn state(&mut self) -> ObjectState {
         self.0.state(SITE).unwrap()
     }
 

@@ -140,7 +140,6 @@ impl AgentActivity {
         }
     }
 
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     pub fn missed_trouble(&self, now_ms: i64) -> Option<MissedTrouble> {
         let missed = self.missed.lock();
@@ -154,8 +153,6 @@ impl AgentActivity {
     }
 
     /// The agents that repeat their normal votes at a steady pace, each with its longest usual pause in ms.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     pub fn regular_agents(&self, now_ms: i64) -> BTreeMap<String, i64> {
         self.paces

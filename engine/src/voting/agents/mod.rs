@@ -8,7 +8,6 @@ use crate::runtime::store::{Store, keys::PROCESSOR};
 
 pub mod activity;
 pub(crate) mod changes;
-/// Unstable: only for the crates of this workspace.
 #[doc(hidden)]
 pub mod missed;
 pub mod mutes;

@@ -132,8 +132,6 @@ impl SigningKeys {
     }
 
     /// Does a command at this time of the log need a signature, even if reports do not?
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     #[must_use]
     pub fn guards_commands_at(&self, now_ms: i64) -> bool {
@@ -144,8 +142,6 @@ impl SigningKeys {
     }
 
     /// A command needs the signature of an instance, which is returned.
-    ///
-    /// Unstable: only for the crates of this workspace.
     ///
     /// # Errors
     /// The signature is missing or wrong.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use common::{
     avro::Schema,
     kafka::record::TopicRecord,
-    schema::{INCIDENT_EVENT, IncidentEvent, ObjectState, STATE, State},
+    schema::{INCIDENT_EVENT, IncidentEvent, ObjectState, STATE},
 };
 use itertools::Itertools as _;
 use serde::{Serialize, de::DeserializeOwned};
@@ -27,19 +27,6 @@ pub trait Publication: PartialEq + Serialize + DeserializeOwned {
     fn describe(&self) -> String;
 }
 
-impl Publication for State {
-    const SCHEMA: &'static str = STATE;
-    const IS_STATE: bool = true;
-
-    fn identity(&self) -> (i64, i64) {
-        (self.since_ms, self.version)
-    }
-
-    fn describe(&self) -> String {
-        format!("the state {} with version {}", self.verdict, self.version)
-    }
-}
-
 impl Publication for ObjectState {
     const SCHEMA: &'static str = STATE;
     const IS_STATE: bool = true;
@@ -49,7 +36,7 @@ impl Publication for ObjectState {
     }
 
     fn describe(&self) -> String {
-        State::from(self.clone()).describe()
+        format!("the state {} with version {}", self.verdict, self.version)
     }
 }
 

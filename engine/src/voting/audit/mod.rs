@@ -7,6 +7,3 @@ pub mod changelog;
 pub mod comparison;
 pub mod replay;
 mod routines;
-
-#[doc(hidden)]
-pub use crate::compat::in_audit::*;

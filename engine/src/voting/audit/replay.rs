@@ -8,7 +8,7 @@ use std::{
 
 use common::{
     avro::{Schema, wire},
-    schema::{Event, INCIDENT_EVENT, Incident, IncidentEvent, STATE, State, Verdict as _},
+    schema::{Event, INCIDENT_EVENT, Incident, IncidentEvent, ObjectState, STATE, Verdict as _},
 };
 
 use super::routines::RoutinePeriods;
@@ -209,7 +209,6 @@ impl<S: Scenario> Replay<S> {
 
     /// Moves the clock on, and does all that is due.
     fn advance_to(&mut self, at_ms: i64) -> Result<(), Failure> {
-        self.task.processor_mut().scenario.make_current();
         self.task.advance(at_ms);
         while self.task.has_due_work() && self.task.fire_due()? {}
         (self.output_times).resize(self.task.output_count(), self.task.time().clock.now_ms);
@@ -234,14 +233,14 @@ impl<S: Scenario> Replay<S> {
                     .value
                     .map(|value| &value[wire::HEADER_LEN.min(value.len())..]),
             ) {
-                (Destination::ARCHIVE, Some(datum)) => ReplayedValue::IncidentEvent(datum.to_vec()),
+                (Destination::Archive, Some(datum)) => ReplayedValue::IncidentEvent(datum.to_vec()),
                 (Destination::States, Some(datum)) => {
                     latest.insert(key, datum);
                     ReplayedValue::State(datum.to_vec())
                 }
                 (Destination::States, None) => {
                     let last = match latest.get(key) {
-                        Some(datum) => Some(states.read::<State>(datum)?),
+                        Some(datum) => Some(states.read::<ObjectState>(datum)?),
                         None => self.stored_state(&String::from_utf8_lossy(key))?,
                     };
                     ReplayedValue::Deletion(last.map(|last| (last.since_ms, last.version)))
@@ -258,12 +257,12 @@ impl<S: Scenario> Replay<S> {
         Ok(())
     }
 
-    fn stored_state(&self, object_id: &str) -> Result<Option<State>, Failure> {
+    fn stored_state(&self, object_id: &str) -> Result<Option<ObjectState>, Failure> {
         let row = self
             .task
             .store()
             .get(&row_key(OBJECT, object_id.as_bytes()))?;
-        view::state::<S>(object_id, &row.unwrap_or_default()).map_err(broken)
+        view::stored_state::<S>(object_id, &row.unwrap_or_default()).map_err(broken)
     }
 
     fn commit(&mut self) -> Result<(), Failure> {
@@ -296,7 +295,7 @@ impl<S: Scenario> Replay<S> {
                     self.routines.end(&object_id, clock_ms);
                 }
                 (Destination::DeadLetters(_), _) => self.found.rejected += 1,
-                (Destination::ARCHIVE, Some(value)) => {
+                (Destination::Archive, Some(value)) => {
                     let IncidentEvent {
                         object_id,
                         event,

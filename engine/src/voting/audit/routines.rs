@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use common::schema::{Incident, Severity, State, Verdict};
+use common::schema::{Incident, ObjectState, Severity, Verdict};
 
 #[derive(Default)]
 pub(super) struct RoutinePeriods {
@@ -14,8 +14,8 @@ pub(super) struct RoutinePeriods {
 
 impl RoutinePeriods {
     /// Follows a published state.
-    pub(super) fn add<V: Verdict>(&mut self, state: State) {
-        let State {
+    pub(super) fn add<V: Verdict>(&mut self, state: ObjectState) {
+        let ObjectState {
             object_id,
             verdict,
             since_ms,

@@ -2,11 +2,10 @@
 //!
 //! Most objects have no history: it begins with the transition after the first verdict.
 
-use common::schema::{Basis, Cause};
+use common::schema::{Action, Basis, Cause};
 use serde::{Deserialize, Serialize};
 
 use super::CurrentState;
-pub use super::stored::{StoredCommand, StoredTransition};
 use crate::voting::votes::packed;
 
 /// Maximum number of transitions that a history keeps.
@@ -18,55 +17,35 @@ const MAX_TEXT_BYTES: usize = 200;
 
 /// A transition of an object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct HistoryEntry {
+pub struct HistoryEntry {
     /// Number of the transition: the object's first one is 1.
-    pub(crate) version: i64,
+    pub version: i64,
     /// When it happened, in ms since 1970.
-    pub(crate) at_ms: i64,
+    pub at_ms: i64,
     /// Index of the new verdict in [`Verdict::ALL`](common::schema::Verdict::ALL); `None` means undetermined.
-    pub(crate) verdict: Option<u8>,
+    pub verdict: Option<u8>,
     /// What the new verdict is based on.
-    pub(crate) basis: Basis,
+    pub basis: Basis,
     /// What caused the transition.
-    pub(crate) cause: Cause,
+    pub cause: Cause,
     /// The operator's command that caused it, if any.
-    pub(crate) command: Option<HistoryCommand>,
-}
-
-/// What an operator did to an object. Stores keep an action as its position in this enum. So only append new actions,
-/// and never reorder them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename = "Action", rename_all = "SCREAMING_SNAKE_CASE")]
-#[non_exhaustive]
-pub enum OperatorAction {
-    /// Set the state by an override.
-    SetState,
-    /// Ended the override.
-    ClearOverride,
-    /// Acknowledged the object.
-    Acknowledge,
-    /// Ended the acknowledgement.
-    ClearAcknowledgement,
-    /// Silenced the object.
-    Silence,
-    /// Ended the silence.
-    ClearSilence,
+    pub command: Option<HistoryCommand>,
 }
 
 /// A command of an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct HistoryCommand {
+pub struct HistoryCommand {
     /// What the operator did.
-    pub(crate) action: OperatorAction,
+    pub action: Action,
     /// Name of the operator.
-    pub(crate) operator: Option<String>,
+    pub operator: Option<String>,
     /// The operator's reason.
-    pub(crate) note: Option<String>,
+    pub note: Option<String>,
 }
 
 impl HistoryCommand {
     /// Creates a command. Long texts are cut.
-    pub(crate) fn new(action: OperatorAction, operator: Option<&str>, note: Option<&str>) -> Self {
+    pub(crate) fn new(action: Action, operator: Option<&str>, note: Option<&str>) -> Self {
         Self {
             action,
             operator: operator.map(truncated),
@@ -311,7 +290,7 @@ mod tests {
         let mut history = None;
         let calm = state(2, Some(0), Basis::Votes);
         let attacked = state(3, Some(1), Basis::Override);
-        let command = HistoryCommand::new(OperatorAction::SetState, Some("ann"), None);
+        let command = HistoryCommand::new(Action::SetState, Some("ann"), None);
         TransitionHistory::add(&mut history, Some(&calm), &attacked, Some(command));
         let mut row = Vec::new();
         history.unwrap().encode(&mut row);
@@ -322,7 +301,7 @@ mod tests {
     #[test]
     fn long_texts_are_cut() {
         let long = "ä".repeat(MAX_TEXT_BYTES);
-        let command = HistoryCommand::new(OperatorAction::SetState, Some(&long), Some("short"));
+        let command = HistoryCommand::new(Action::SetState, Some(&long), Some("short"));
         assert_eq!(command.operator.unwrap().len(), MAX_TEXT_BYTES);
         assert_eq!(command.note.unwrap(), "short");
     }

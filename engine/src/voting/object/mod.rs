@@ -44,9 +44,6 @@ pub(crate) use row::{class_of_row, has_exclusions, split_class, verdict_of_row};
 pub use row::{has_incident, has_silence, is_overridden};
 pub use stored::{AgentVote, ExcludedVote, StoredCheck, StoredObject};
 
-#[doc(hidden)]
-pub use crate::compat::in_object::*;
-
 /// Maximum size of a command that sets an override, an acknowledgement or a silence, in bytes. Its texts become part of
 /// the object's row and published state, which must fit into a Kafka record.
 pub(crate) const MAX_COMMAND_BYTES: usize = LARGEST_RECORD_BYTES / 8;
@@ -404,24 +401,7 @@ impl<S: Scenario> Object<S> {
     /// verdict or its basis has changed, if an operator's command has changed something, or if `note_expired` (see
     /// [`Expired::note`]). Without an incident, an acknowledgement ends when the verdict changes.
     #[inline(always)]
-    pub fn decide(
-        &mut self,
-        scenario: &S,
-        cause: Cause,
-        now_ms: i64,
-        note_expired: bool,
-    ) -> Option<Replaced> {
-        self.decide_by(
-            Judge::without_reports(scenario),
-            cause,
-            now_ms,
-            note_expired,
-        )
-    }
-
-    /// Like [`Self::decide`], and the scenario can read the reports.
-    #[inline(always)]
-    pub(crate) fn decide_by(
+    pub(crate) fn decide(
         &mut self,
         scenario: Judge<'_, S>,
         cause: Cause,

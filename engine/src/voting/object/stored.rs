@@ -3,8 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use common::schema::{Acknowledgement, Action, Basis, Cause, Evidence, Silence};
-use serde::{Deserialize, Serialize};
+use common::schema::{Acknowledgement, Evidence, Silence};
 
 use super::{
     CurrentState, Event, OverrideRow, Withdrawal,
@@ -124,65 +123,9 @@ pub struct StoredObject {
     /// Since when the object has had its verdict, in ms since 1970. `None` before the first decision.
     pub verdict_since_ms: Option<i64>,
     /// The last transitions, the newest first.
-    pub transitions: Vec<StoredTransition>,
+    pub transitions: Vec<HistoryEntry>,
     /// The latest report of each agent, sorted by agent id.
     pub slots: Vec<AgentVote>,
-}
-
-/// A transition of an object.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredTransition {
-    /// Number of the transition: the object's first one is 1.
-    pub version: i64,
-    /// When it happened, in ms since 1970.
-    pub at_ms: i64,
-    /// Index of the new verdict in [`Verdict::ALL`](common::schema::Verdict::ALL); `None` means undetermined.
-    pub verdict: Option<u8>,
-    /// What the new verdict is based on.
-    pub basis: Basis,
-    /// What caused the transition.
-    pub cause: Cause,
-    /// The operator's command that caused it, if any.
-    pub command: Option<StoredCommand>,
-}
-
-/// A command of an operator.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredCommand {
-    /// What the operator did.
-    pub action: Action,
-    /// Name of the operator.
-    pub operator: Option<String>,
-    /// The operator's reason.
-    pub note: Option<String>,
-}
-
-impl StoredTransition {
-    /// Leaves out a command whose action is newer than [`Action`].
-    fn of(entry: HistoryEntry) -> Self {
-        const ACTIONS: [Action; 6] = [
-            Action::SetState,
-            Action::ClearOverride,
-            Action::Acknowledge,
-            Action::ClearAcknowledgement,
-            Action::Silence,
-            Action::ClearSilence,
-        ];
-        Self {
-            version: entry.version,
-            at_ms: entry.at_ms,
-            verdict: entry.verdict,
-            basis: entry.basis,
-            cause: entry.cause,
-            command: entry.command.and_then(|command| {
-                Some(StoredCommand {
-                    action: *ACTIONS.get(command.action as usize)?,
-                    operator: command.operator,
-                    note: command.note,
-                })
-            }),
-        }
-    }
 }
 
 impl StoredObject {
@@ -199,8 +142,7 @@ impl StoredObject {
             votes,
             ..
         } = read(bytes)?;
-        let entries = TransitionHistory::entries(history.as_ref(), current.as_ref())?;
-        let transitions = entries.into_iter().map(StoredTransition::of).collect();
+        let transitions = TransitionHistory::entries(history.as_ref(), current.as_ref())?;
         Ok(Self {
             timer_ms,
             verdict_since_ms: verdict_since_ms(current.as_ref(), history.as_ref()),

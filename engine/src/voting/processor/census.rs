@@ -73,8 +73,6 @@ impl Census {
     }
 
     /// For each agent that has any: the number of its fresh votes for trouble on objects whose votes raise an alarm.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     #[must_use]
     pub fn votes_in_alarms(&self) -> &BTreeMap<String, u64> {

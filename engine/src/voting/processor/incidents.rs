@@ -258,7 +258,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         };
         let object_id = self.object_id();
         self.outputs
-            .push_with(Destination::ARCHIVE, incident.id.as_bytes(), |out| {
+            .push_with(Destination::Archive, incident.id.as_bytes(), |out| {
                 encoder.put_header(out);
                 object_id.put(out);
                 event.put(out);

@@ -4,7 +4,7 @@ use std::{cell::Cell, ops::Range, sync::Arc};
 
 use common::{
     avro::{AvroError, Decoder, Encoder, registry::Registry},
-    schema::{self, CheckCodec, IncidentEvent, MutesInForce, State, incident::CALM_FOR_MS},
+    schema::{self, CheckCodec, IncidentEvent, MutesInForce, ObjectState, incident::CALM_FOR_MS},
 };
 
 use super::{
@@ -66,7 +66,7 @@ pub struct Codecs<S: Scenario> {
     pub(crate) report: Decoder<S::Report>,
     pub(crate) checks: CheckCodec,
     commands: commands::CommandDecoders,
-    pub(crate) state: Encoder<State>,
+    pub(crate) state: Encoder<ObjectState>,
     /// `None` if the application has no archive of incidents.
     pub(crate) events: Option<Encoder<IncidentEvent>>,
     /// `None` if mutes are not archived.
@@ -80,7 +80,7 @@ impl<S: Scenario> Codecs<S> {
     ///
     /// # Errors
     /// Fails if the scenario's report schema is invalid.
-    pub fn new(state: Encoder<State>) -> Result<Self, AvroError> {
+    pub fn new(state: Encoder<ObjectState>) -> Result<Self, AvroError> {
         Ok(Self {
             report: Decoder::new(S::report_schema())?,
             checks: CheckCodec::new(S::report_schema())?,
@@ -180,8 +180,6 @@ impl<S: Scenario> Codecs<S> {
 
     /// Like [`Self::check`], for a record that may be of another type than the scenario's reports.
     ///
-    /// Unstable: only for the crates of this workspace.
-    ///
     /// # Errors
     /// Says why the record would become a dead letter.
     #[doc(hidden)]
@@ -280,8 +278,6 @@ impl<S: Scenario> ScenarioProcessor<S> {
     }
 
     /// Says whether reports are copied from another topic. That changes no state, but only which warnings a late report causes.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     #[must_use]
     pub fn with_source_topic(mut self, has_source_topic: bool) -> Self {
@@ -335,8 +331,6 @@ impl<S: Scenario> ScenarioProcessor<S> {
     }
 
     /// Commands count only if an instance has signed them, from the time that `keys` name.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     #[must_use]
     pub fn with_signed_commands(mut self, keys: Arc<Keyring>) -> Self {

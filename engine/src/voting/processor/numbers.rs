@@ -1,6 +1,6 @@
 //! The numbers that agents have sent. A vote has only 256 steps and may be capped, so it must not be shown as the measurement.
 
-use common::schema::{State, Vote};
+use common::schema::{ObjectState, Vote};
 
 use super::Codecs;
 use crate::{
@@ -22,8 +22,8 @@ impl<S: Scenario> Codecs<S> {
         &self,
         scenario: &S,
         row: &[u8],
-        mut state: Option<State>,
-    ) -> Result<Option<State>, String> {
+        mut state: Option<ObjectState>,
+    ) -> Result<Option<ObjectState>, String> {
         if let Some(state) = state.as_mut().filter(|_| S::vote_field().is_some()) {
             self.quote(scenario, &Object::<S>::decode(row)?.votes, &mut state.votes);
         }

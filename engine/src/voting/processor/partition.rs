@@ -230,7 +230,7 @@ impl PartitionState {
             let value = archive.encode(&self.row.present.mutes.0);
             let value =
                 value.unwrap_or_else(|error| unreachable!("mutes fit their schema: {error}"));
-            outputs.push_with(Destination::ARCHIVE, RULES_KEY.as_bytes(), |out| {
+            outputs.push_with(Destination::Archive, RULES_KEY.as_bytes(), |out| {
                 out.extend(value);
             });
         }

@@ -5,7 +5,7 @@
 
 use common::{
     avro::wire,
-    schema::{Cause, Event, ObjectState, State, Verdict as _},
+    schema::{Cause, Event, ObjectState, Verdict as _},
 };
 
 use super::{ScenarioProcessor, findings::Findings, update::ObjectUpdate, view};
@@ -70,7 +70,10 @@ pub(super) fn reconcile<S: Scenario>(
 }
 
 /// `None` if the value is not a state. Without its schema, the value is read with that of this release.
-pub(super) fn decode<S: Scenario>(processor: &ScenarioProcessor<S>, value: &[u8]) -> Option<State> {
+pub(super) fn decode<S: Scenario>(
+    processor: &ScenarioProcessor<S>,
+    value: &[u8],
+) -> Option<ObjectState> {
     let codecs = &processor.codecs;
     let (id, datum) = wire::split(value).ok()?;
     let writer = codecs.registry.as_ref().and_then(|all| all.known(id));
@@ -80,7 +83,7 @@ pub(super) fn decode<S: Scenario>(processor: &ScenarioProcessor<S>, value: &[u8]
 }
 
 /// Gives the object the override, the acknowledgement and the open incident of the published state.
-pub(super) fn adopt_notes<S: Scenario>(object: &mut Object<S>, state: &State, now_ms: i64) {
+pub(super) fn adopt_notes<S: Scenario>(object: &mut Object<S>, state: &ObjectState, now_ms: i64) {
     let set = state
         .override_
         .clone()
@@ -110,7 +113,7 @@ fn lasts_beyond(now_ms: i64, end_ms: Option<i64>) -> bool {
     end_ms.is_none_or(|end_ms| end_ms > now_ms)
 }
 
-pub(super) fn current_of<S: Scenario>(state: &State) -> CurrentState {
+pub(super) fn current_of<S: Scenario>(state: &ObjectState) -> CurrentState {
     CurrentState {
         verdict: index_of::<S>(&state.verdict),
         previous: state.previous_verdict.as_deref().map(index_of::<S>),
@@ -128,13 +131,13 @@ fn index_of<S: Scenario>(verdict: &str) -> Option<u8> {
 /// Makes the object's state the published one, or its successor. Returns `true` for a successor.
 fn continue_from<S: Scenario>(
     object: &mut Object<S>,
-    state: &State,
+    state: &ObjectState,
     update: &ObjectUpdate<'_, S>,
 ) -> bool {
     let published = current_of::<S>(state);
     let replayed = object.current.clone();
     let acknowledgement = object.acknowledgement.take();
-    object.decide_by(
+    object.decide(
         update.processor.judge(),
         Cause::Expiry,
         update.now_ms,
@@ -167,7 +170,7 @@ fn continue_from<S: Scenario>(
 
 impl<S: Scenario> ObjectUpdate<'_, S> {
     /// Gives the object the published silence. One for a pattern must not become the object's own, or it would outlast its deletion.
-    fn adopt_silence(&self, object: &mut Object<S>, state: &State) {
+    fn adopt_silence(&self, object: &mut Object<S>, state: &ObjectState) {
         let published = state
             .silence
             .as_ref()

@@ -2,7 +2,7 @@
 
 use common::{
     avro::wire,
-    schema::{Severity, State, Verdict as _},
+    schema::{ObjectState, Severity, Verdict as _},
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -114,7 +114,7 @@ pub(super) fn repair<S: Scenario>(
 
 /// Makes `state` the state of an object from a backup. The object keeps its own silences, so the caller must publish the
 /// result if they differ.
-pub(in crate::voting) fn adopt_state<S: Scenario>(object: &mut Object<S>, state: &State) {
+pub(in crate::voting) fn adopt_state<S: Scenario>(object: &mut Object<S>, state: &ObjectState) {
     adopt_votes(object, state);
     reconcile::adopt_notes(object, state, state.since_ms);
     let next = reconcile::current_of::<S>(state);
@@ -126,7 +126,7 @@ pub(in crate::voting) fn adopt_state<S: Scenario>(object: &mut Object<S>, state:
 }
 
 /// Takes over the votes whose reports Kafka has lost. Without them, the object would go back to an earlier verdict.
-fn adopt_votes<S: Scenario>(object: &mut Object<S>, state: &State) {
+fn adopt_votes<S: Scenario>(object: &mut Object<S>, state: &ObjectState) {
     let is_normal = state.severity == Some(Severity::Normal);
     object.evidence = state.evidence.clone().filter(|_| !is_normal).map(Box::new);
     for vote in &state.votes {

@@ -1,7 +1,7 @@
 //! The view of an object with a [routine](common::schema::Verdict::is_routine) verdict, such as a ban: why it has the
 //! verdict, and until when.
 
-use common::schema::{Cause, ObjectState, State, Verdict as _, VoteValue as _};
+use common::schema::{Cause, ObjectState, Verdict as _, VoteValue as _};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -21,10 +21,9 @@ const MAX_EXPIRIES: usize = 1_000;
 
 /// An object with a routine verdict.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename = "Routine")]
-pub struct RoutineWith<T> {
+pub struct Routine {
     /// Its state.
-    pub state: T,
+    pub state: ObjectState,
     /// When the verdict ends unless agents report again, in ms since 1970; `None` if it has no end.
     pub until_ms: Option<i64>,
     /// When the last vote for the verdict expires, in ms since 1970; `None` without such votes. This can be after `until_ms`.
@@ -32,8 +31,6 @@ pub struct RoutineWith<T> {
     /// What the agents that vote for the verdict have detected.
     pub kind: Option<String>,
 }
-
-pub type Routine = RoutineWith<State>;
 
 /// Has the object in a stored row a routine verdict? The votes are not decoded.
 #[must_use]
@@ -44,7 +41,7 @@ pub fn is_routine<S: Scenario>(row: &[u8]) -> bool {
         .is_some_and(S::Verdict::is_routine)
 }
 
-impl<T: From<ObjectState>> RoutineWith<T> {
+impl Routine {
     /// The object in a stored row; `None` unless its verdict is routine.
     ///
     /// # Errors
@@ -81,7 +78,7 @@ impl<T: From<ObjectState>> RoutineWith<T> {
         Ok(Some(Self {
             until_ms: end_ms(object, judge),
             votes_until_ms: votes_end_ms(Object::<S>::decode(row)?, judge, &state.verdict, now_ms),
-            state: state.into(),
+            state,
             kind,
         }))
     }
@@ -89,20 +86,9 @@ impl<T: From<ObjectState>> RoutineWith<T> {
 
 /// When the verdict of the object in a stored row ends unless agents report again, in ms since 1970. `None` if it has no end, or
 /// if the row is damaged.
-#[must_use]
-pub fn until_ms<S: Scenario>(scenario: &S, row: &[u8]) -> Option<i64> {
-    end_ms(
-        Object::<S>::decode(row).ok()?,
-        Judge::without_reports(scenario),
-    )
-}
-
-/// Like [`until_ms`], and the scenario can read the reports.
-///
-/// Unstable: only for the crates of this workspace.
 #[doc(hidden)]
 #[must_use]
-pub fn until_ms_with<S: Scenario>(scenario: &S, codecs: &Codecs<S>, row: &[u8]) -> Option<i64> {
+pub fn until_ms<S: Scenario>(scenario: &S, codecs: &Codecs<S>, row: &[u8]) -> Option<i64> {
     end_ms(Object::<S>::decode(row).ok()?, codecs.judge(scenario))
 }
 
@@ -130,7 +116,7 @@ fn votes_end_ms<S: Scenario>(
     now_ms: i64,
 ) -> Option<i64> {
     if object.override_.take().is_some() {
-        object.decide_by(scenario, Cause::Expiry, now_ms, false);
+        object.decide(scenario, Cause::Expiry, now_ms, false);
     }
     let mut end_ms = None;
     for _ in 0..MAX_EXPIRIES {
@@ -153,6 +139,6 @@ fn expire_next<S: Scenario>(object: &mut Object<S>, scenario: Judge<'_, S>) -> O
     object.expire(freshness_ms, at_ms);
     object.expire_checks(freshness_ms, at_ms);
     object.end_grace(at_ms);
-    object.decide_by(scenario, Cause::Expiry, at_ms, false);
+    object.decide(scenario, Cause::Expiry, at_ms, false);
     Some(at_ms)
 }

@@ -3,14 +3,12 @@
 //! Each matching object stores its schedule, and has a timer for the next change in it. So a planned silence begins and ends
 //! like any other timed event, and reports about known objects are not compared with the patterns.
 
+use common::schema::Action;
 use common::schema::Cause;
 
 use super::{findings::Findings, update::ObjectUpdate};
 use crate::voting::{
-    object::{
-        Object,
-        history::{HistoryCommand, OperatorAction},
-    },
+    object::{Object, history::HistoryCommand},
     scenario::general::Scenario,
 };
 
@@ -43,13 +41,13 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         if cause == Cause::Expiry {
             self.command = match after {
                 Some(one) => Some(HistoryCommand::new(
-                    OperatorAction::Silence,
+                    Action::Silence,
                     one.operator.as_deref(),
                     one.note.as_deref(),
                 )),
                 None => before
                     .filter(|one| one.expires_at_ms > self.now_ms)
-                    .map(|_| HistoryCommand::new(OperatorAction::ClearSilence, None, None)),
+                    .map(|_| HistoryCommand::new(Action::ClearSilence, None, None)),
             };
         }
         true

@@ -121,7 +121,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         let scenario = self.processor.judge();
         let must_publish =
             found.must_publish || found.has_new_events || ends_silent_incident(object, found);
-        let Some(replaced) = object.decide_by(scenario, cause, self.now_ms, must_publish) else {
+        let Some(replaced) = object.decide(scenario, cause, self.now_ms, must_publish) else {
             return false;
         };
         if let Some(current) = &mut object.current {

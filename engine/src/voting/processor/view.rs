@@ -5,7 +5,7 @@ use std::{borrow::Cow, collections::BTreeMap};
 use common::{
     avro::put::{self, Put},
     schema::{
-        Action, Basis, Cause, ObjectState, Override, PER_SECOND, Severity, State, UNDETERMINED,
+        Action, Basis, Cause, ObjectState, Override, PER_SECOND, Severity, UNDETERMINED,
         Verdict as _, Vote,
     },
 };
@@ -23,9 +23,8 @@ use crate::{
     voting::{
         object::{
             CurrentState, Explanation, Object, OverrideRow, StoredObject, VoteOutcome,
-            class_of_row, has_incident,
-            history::{OperatorAction, StoredTransition, TransitionHistory},
-            is_overridden, split_class, verdict_at, verdict_index, verdict_of_row,
+            class_of_row, has_incident, history::TransitionHistory, is_overridden, split_class,
+            verdict_at, verdict_index, verdict_of_row,
         },
         scenario::{
             general::{Scenario, VoteValue},
@@ -36,14 +35,12 @@ use crate::{
 };
 
 /// Makes two functions from one list of fields. `to_state` returns an [`ObjectState`]. `put_state` appends the same state as a
-/// datum of [`STATE`](common::schema::STATE), several times faster than serialising a [`State`] would.
+/// datum of [`STATE`](common::schema::STATE), several times faster than serialising an [`ObjectState`] would.
 macro_rules! fields {
-    (|$id:ident, $current:ident, $object:ident, $why:ident, $votes:ident| $($field:ident: $value:expr,)* ; $($added:ident: $later:expr,)*) => {
+    (|$id:ident, $current:ident, $object:ident, $why:ident, $votes:ident| $($field:ident: $value:expr,)*) => {
         pub(super) fn to_state<S: Scenario>($id: &str, $current: &CurrentState, $object: &Object<S>, $why: &Explanation) -> ObjectState {
             let $votes = FreshVotes($object);
-            let mut state = ObjectState::from(State { $($field: Field::owned($value),)* });
-            $(state.$added = Field::owned($later);)*
-            state
+            ObjectState { $($field: Field::owned($value),)* }
         }
 
         pub(super) fn put_state<S: Scenario>(
@@ -51,12 +48,11 @@ macro_rules! fields {
             $votes: &impl Put,
         ) {
             $(Put::put(&$value, out);)*
-            $(Put::put(&$later, out);)*
         }
     };
 }
 
-// The fields of a state, in the order of its schema. `State` has those before the semicolon.
+// The fields of a state, in the order of its schema.
 fields! { |id, current, object, explanation, votes|
     object_id: id,
     scenario: S::name(),
@@ -76,83 +72,52 @@ fields! { |id, current, object, explanation, votes|
     incident: object.incident.as_deref(),
     why: explanation.why.as_deref(),
     unit: Some(S::unit()).filter(|unit| *unit != PER_SECOND),
-    ;
     kept_until_ms: explanation.kept_until_ms,
     fields: explanation.fields.as_ref(),
 }
 
-/// The state of the object in a stored row; `None` before the first decision. A published state has the votes, the
-/// evidence and the incident at the time of the change. This one has the current ones. It lacks [`State::why`], which
-/// [`state_with_why`] adds.
+/// The state of the object in a stored row at the time `now_ms`; `None` before the first decision. A published state has the
+/// votes, the evidence and the incident at the time of the change. This one has the current ones.
 ///
 /// # Errors
 /// One sentence that says what is wrong with the row.
-pub fn state<S: Scenario>(object_id: &str, row: &[u8]) -> Result<Option<State>, String> {
-    let object = Object::<S>::decode(row)?;
-    let current = object.current.as_ref();
-    Ok(
-        current
-            .map(|current| to_state(object_id, current, &object, &Explanation::default()).into()),
-    )
-}
-
-/// Like [`state`], with the scenario's reason for the verdict at the time `now_ms`.
-///
-/// # Errors
-/// One sentence that says what is wrong with the row.
-pub fn state_with_why<S: Scenario>(
+pub fn state<S: Scenario>(
     scenario: &S,
-    object_id: &str,
-    row: &[u8],
-    now_ms: i64,
-) -> Result<Option<State>, String> {
-    Ok(object_state(scenario, None, object_id, row, now_ms)?.map(State::from))
-}
-
-/// Like [`state_with_why`], with all fields. With `codecs`, its votes have the numbers as the agents sent them, and the
-/// scenario can read the reports.
-///
-/// # Errors
-/// One sentence that says what is wrong with the row.
-pub fn object_state<S: Scenario>(
-    scenario: &S,
-    codecs: Option<&Codecs<S>>,
+    codecs: &Codecs<S>,
     object_id: &str,
     row: &[u8],
     now_ms: i64,
 ) -> Result<Option<ObjectState>, String> {
     let object = Object::<S>::decode(row)?;
-    let judge = codecs.map_or(Judge::without_reports(scenario), |codecs| {
-        codecs.judge(scenario)
-    });
-    Ok(object.current.as_ref().map(|current| {
-        let mut state = to_state(
-            object_id,
-            current,
-            &object,
-            &object.explain(judge, object_id, now_ms),
-        );
-        if let Some(codecs) = codecs {
-            codecs.quote(scenario, &object.votes, &mut state.votes);
-        }
-        state
-    }))
+    Ok(state_of(scenario, codecs, object_id, &object, now_ms))
 }
 
-/// Like [`state_with_why`], but `None` if the object has no incident. Most such rows are not decoded.
+/// Like [`state`], with only what the row itself says. The scenario is not asked, so `why` and `fields` are missing.
 ///
 /// # Errors
 /// One sentence that says what is wrong with the row.
-pub fn state_with_incident<S: Scenario>(
-    scenario: &S,
+pub fn stored_state<S: Scenario>(
     object_id: &str,
     row: &[u8],
+) -> Result<Option<ObjectState>, String> {
+    let object = Object::<S>::decode(row)?;
+    let current = object.current.as_ref();
+    Ok(current.map(|current| to_state(object_id, current, &object, &Explanation::default())))
+}
+
+/// Like [`state`], for a decoded object.
+fn state_of<S: Scenario>(
+    scenario: &S,
+    codecs: &Codecs<S>,
+    object_id: &str,
+    object: &Object<S>,
     now_ms: i64,
-) -> Result<Option<State>, String> {
-    if !has_incident(row) {
-        return Ok(None);
-    }
-    Ok(state_with_why(scenario, object_id, row, now_ms)?.filter(|state| state.incident.is_some()))
+) -> Option<ObjectState> {
+    let current = object.current.as_ref()?;
+    let explanation = object.explain(codecs.judge(scenario), object_id, now_ms);
+    let mut state = to_state(object_id, current, object, &explanation);
+    codecs.quote(scenario, &object.votes, &mut state.votes);
+    Some(state)
 }
 
 /// Is the object in a stored row anything but plainly normal? That holds if its verdict is not normal, if it has an
@@ -174,8 +139,7 @@ pub fn may_be_in_trouble<S: Scenario>(row: &[u8]) -> bool {
 
 /// An object that is in trouble, with what its agents report now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename = "Alarm")]
-pub struct AlarmWith<T> {
+pub struct Alarm {
     /// Id of the object.
     pub object_id: String,
     /// The version of its state.
@@ -192,11 +156,8 @@ pub struct AlarmWith<T> {
     pub overruled: Option<String>,
     /// The state, if its verdict is not an alarm. A client that watches the alarms has all other states.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub state: Option<T>,
+    pub state: Option<ObjectState>,
 }
-
-/// An object in trouble, with a [`State`].
-pub type Alarm = AlarmWith<State>;
 
 /// The present trouble of the object in a stored row. `None` unless the object has an alarm, an open incident, or an
 /// override that hides an alarm. Most other rows are not decoded.
@@ -210,18 +171,6 @@ pub fn alarm<S: Scenario>(
     row: &[u8],
     now_ms: i64,
 ) -> Result<Option<Alarm>, String> {
-    alarm_with(scenario, codecs, object_id, row, now_ms)
-}
-
-/// Like [`alarm`], for either type of state.
-#[doc(hidden)]
-pub fn alarm_with<S: Scenario, T: From<ObjectState>>(
-    scenario: &S,
-    codecs: &Codecs<S>,
-    object_id: &str,
-    row: &[u8],
-    now_ms: i64,
-) -> Result<Option<AlarmWith<T>>, String> {
     let is_alarm = |verdict| severity::<S>(verdict) > Some(Severity::Normal);
     if !may_be_in_trouble::<S>(row) {
         return Ok(None);
@@ -257,30 +206,23 @@ pub fn alarm_with<S: Scenario, T: From<ObjectState>>(
         Some(_) if S::unit() == PER_SECOND => highest.and_then(|highest| highest.kind),
         _ => kinds.most_frequent(),
     };
-    Ok(Some(AlarmWith {
+    Ok(Some(Alarm {
         object_id: object_id.to_owned(),
         version: current.version,
         rate,
         kind,
         peak_rate: peak.and_then(|peak| peak.rate),
         overruled: is_overruled.then(|| name::<S>(voted).to_owned()),
-        state: (!has_alarm).then(|| {
-            let mut state = to_state(
-                object_id,
-                current,
-                &object,
-                &object.explain(judge, object_id, now_ms),
-            );
-            codecs.quote(scenario, &object.votes, &mut state.votes);
-            state.into()
-        }),
+        state: match has_alarm {
+            true => None,
+            false => state_of(scenario, codecs, object_id, &object, now_ms),
+        },
     }))
 }
 
 /// A transition of an object, as the API shows it: with the name of the verdict instead of its index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename = "Transition")]
-pub struct TransitionWith<A> {
+pub struct Transition {
     /// Number of the transition: the object's first one is 1.
     pub version: i64,
     /// When it happened, in ms since 1970.
@@ -292,21 +234,18 @@ pub struct TransitionWith<A> {
     /// What caused the transition.
     pub cause: Cause,
     /// What the operator did; `None` if an agent or the time caused the transition.
-    pub action: Option<A>,
+    pub action: Option<Action>,
     /// Name of the operator.
     pub operator: Option<String>,
     /// The operator's reason.
     pub note: Option<String>,
 }
 
-/// A transition with an [`Action`].
-pub type Transition = TransitionWith<Action>;
-
 /// The last transitions of the object in a stored row, the newest first.
 ///
 /// # Errors
 /// One sentence that says what is wrong with the row.
-pub fn transitions<S: Scenario>(row: &[u8]) -> Result<Vec<TransitionWith<OperatorAction>>, String> {
+pub fn transitions<S: Scenario>(row: &[u8]) -> Result<Vec<Transition>, String> {
     let object = Object::<S>::decode(row)?;
     let entries = TransitionHistory::entries(object.history.as_deref(), object.current.as_ref())?;
     let shown = entries.into_iter().map(|entry| {
@@ -314,7 +253,7 @@ pub fn transitions<S: Scenario>(row: &[u8]) -> Result<Vec<TransitionWith<Operato
             .command
             .map(|one| (Some(one.action), one.operator, one.note));
         let (action, operator, note) = command.unwrap_or_default();
-        TransitionWith {
+        Transition {
             version: entry.version,
             at_ms: entry.at_ms,
             verdict: name::<S>(entry.verdict).to_owned(),
@@ -326,27 +265,6 @@ pub fn transitions<S: Scenario>(row: &[u8]) -> Result<Vec<TransitionWith<Operato
         }
     });
     Ok(shown.collect())
-}
-
-/// Like [`transitions`], with only the actions of release 0.5.
-#[must_use]
-pub fn history<S: Scenario>(stored: &StoredObject) -> Vec<Transition> {
-    let transition = |transition: &StoredTransition| {
-        let command = transition.command.clone();
-        Transition {
-            version: transition.version,
-            at_ms: transition.at_ms,
-            verdict: name::<S>(transition.verdict).to_owned(),
-            basis: transition.basis,
-            cause: transition.cause,
-            action: command.as_ref().map(|command| command.action),
-            operator: command
-                .as_ref()
-                .and_then(|command| command.operator.clone()),
-            note: command.and_then(|command| command.note),
-        }
-    };
-    stored.transitions.iter().map(transition).collect()
 }
 
 /// The names of all verdicts that a state can have.
@@ -436,8 +354,6 @@ pub fn fewest_agents_for_alarm<S: Scenario>(scenario: &S, now_ms: i64) -> Option
 
 /// Like [`fewest_agents_for_alarm`], if the first agents that vote have these `weights`. A routine verdict, such as a ban, counts
 /// as an alarm.
-///
-/// Unstable: only for the crates of this workspace.
 #[doc(hidden)]
 pub fn agents_for_alarm<S: Scenario>(scenario: &S, weights: &[u32], now_ms: i64) -> Option<usize> {
     let mut fewest = None;
@@ -487,7 +403,7 @@ fn try_vote<S: Scenario>(
     if let VoteOutcome::Newer(position) = object.check(vote) {
         object.apply(position, vote, scenario.freshness_ms(), now_ms, &[]);
     }
-    object.decide(scenario, Cause::Vote, now_ms, false);
+    object.decide(Judge::without_reports(scenario), Cause::Vote, now_ms, false);
 }
 
 /// Counts some objects of a task's store by verdict. Returns the counts of all verdicts once all objects are counted,
@@ -530,8 +446,6 @@ pub fn digest<S: Scenario>(
 }
 
 /// Does the stored vote with this index report trouble?
-///
-/// Unstable: only for the crates of this workspace.
 #[doc(hidden)]
 pub fn is_trouble<S: Scenario>(scenario: &S, vote: u8) -> bool {
     let threshold = TroubleThreshold(scenario.trouble_from());
@@ -597,7 +511,7 @@ pub(super) fn vote_label<S: Scenario>(index: u8) -> Cow<'static, str> {
     value.map_or(UNDETERMINED.into(), VoteValue::label)
 }
 
-/// A value that can become a field of [`State`] with the type `T`.
+/// A value that can become a field of [`ObjectState`] with the type `T`.
 trait Field<T> {
     fn owned(self) -> T;
 }

@@ -2,7 +2,7 @@
 
 use common::schema::Verdict;
 
-use super::majority::{Count, KOfN};
+use super::majority::{Count, KOfN, Rules};
 use crate::voting::votes::Decision;
 
 /// The flags of [`KOfN`], and `--count-together`.
@@ -18,6 +18,15 @@ pub struct EdgeRules {
     /// quorum is 0
     #[arg(long, env = "COUNT_TOGETHER")]
     pub count_together: bool,
+}
+
+impl From<Rules> for EdgeRules {
+    fn from(rules: Rules) -> Self {
+        Self {
+            vote: rules.into(),
+            count_together: false,
+        }
+    }
 }
 
 /// Drops `--count-together`. To obey that flag, keep the [`EdgeRules`] and call their methods.

@@ -181,8 +181,6 @@ pub fn parse_weight(text: &str) -> Result<(String, u32), String> {
 }
 
 /// The weights in flags such as `weight=waf-1=3`. These show them for any scenario whose rules contain [`Rules`].
-///
-/// Unstable: only for the crates of this workspace.
 #[doc(hidden)]
 pub fn weights_in<'f>(flags: impl Iterator<Item = &'f str>) -> BTreeMap<String, u32> {
     let mut weights = BTreeMap::new();

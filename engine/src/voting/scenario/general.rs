@@ -57,11 +57,8 @@ use std::borrow::Cow;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::judge::Judge;
-use crate::{
-    compat::in_general::default_meaning,
-    voting::votes::{StoredVote, Votes, checks::Checks, expiry},
-};
+use super::{judge::Judge, meaning::default_meaning};
+use crate::voting::votes::{StoredVote, Votes, checks::Checks, expiry};
 // All that a general scenario needs.
 pub use super::{Decision, Measurement, Opinion, Tally, address, histogram::Histogram, majority};
 pub use common::schema::{FieldValue, Fields, Verdict, VoteValue};
@@ -144,10 +141,6 @@ pub trait Scenario: Send + Sync + 'static {
     fn trouble_from(&self) -> Option<u16> {
         None
     }
-
-    /// For programs of release 0.5. A replay calls this before each step.
-    #[doc(hidden)]
-    fn make_current(&self) {}
 
     /// The canonical spelling of an object id. By default, ids have only one spelling.
     #[must_use]

@@ -113,6 +113,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 pub mod address;
 pub mod general;
 pub(crate) mod judge;
+mod meaning;
 mod verdicts;
 pub(crate) mod vocabulary;
 
@@ -121,13 +122,11 @@ pub use super::{
     rules::{histogram, majority},
     votes::{Decision, Measurement, Opinion, Tally},
 };
-use crate::compat::in_general::default_meaning;
-#[doc(hidden)]
-pub use crate::compat::in_scenario::*;
 #[doc(inline)]
 pub use common::schema::{FieldValue, Fields, Severity, Verdict};
 #[doc(inline)]
 pub use general::Case;
+use meaning::default_meaning;
 
 /// Implement this trait to create a shared-state service.
 pub trait Scenario: Send + Sync + 'static {

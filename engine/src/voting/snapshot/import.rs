@@ -6,7 +6,7 @@ use anyhow::{Context as _, Error, Result, bail, ensure};
 use common::{
     avro::{Decoder, Schema, wire},
     kafka::LARGEST_RECORD_BYTES,
-    schema::{State, UNDETERMINED},
+    schema::{ObjectState, UNDETERMINED},
 };
 
 use super::{
@@ -52,8 +52,6 @@ impl FileSchemas {
     }
 
     /// Adds the schemas to the cache of `registry`, under the ids that imported records have.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     pub fn add_to(&self, registry: &common::avro::registry::Registry) -> Result<()> {
         for schema in self.0.values().flatten() {
@@ -78,8 +76,6 @@ impl FileSchemas {
 
 impl ExportedObject {
     /// Replaces what the file's silences for patterns meant for the object by what `silences` mean at `now_ms`.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     pub fn follow_silences(&mut self, silences: &PatternSilences, now_ms: i64) {
         let schedule = silences.schedule(self.id.as_bytes(), now_ms);
@@ -89,8 +85,6 @@ impl ExportedObject {
     }
 
     /// An object without any data.
-    ///
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     #[must_use]
     pub fn empty(id: String) -> Self {
@@ -198,7 +192,7 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
     }
 
     /// The row of an object that has taken over a newer published `state`. `row` is `None` if the file lacks the object.
-    pub fn row_with_state(&self, row: Option<&[u8]>, state: &State) -> Result<Vec<u8>> {
+    pub fn row_with_state(&self, row: Option<&[u8]>, state: &ObjectState) -> Result<Vec<u8>> {
         let object = row
             .map(Object::<S>::decode)
             .transpose()

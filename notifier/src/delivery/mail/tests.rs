@@ -1,6 +1,6 @@
 use std::path::Path;
 
-use common::schema::{Basis, Cause, Evidence, Override, State, Taken, Vote};
+use common::schema::{Basis, Cause, Evidence, ObjectState, Override, Taken, Vote};
 use expect_test::expect_file;
 
 use super::*;
@@ -14,7 +14,7 @@ use crate::routing::routes::{Route, Routes};
 const SINCE: i64 = 1_769_860_800_250;
 
 /// shop.example.com has just come under attack.
-pub(crate) fn state() -> State {
+pub(crate) fn state() -> ObjectState {
     let vote = |agent: &str, verdict: &str, before: i64| Vote {
         agent_id: agent.to_owned(),
         verdict: verdict.to_owned(),
@@ -22,7 +22,7 @@ pub(crate) fn state() -> State {
         observed_at_ms: SINCE - before,
         sequence: 7,
     };
-    State {
+    ObjectState {
         object_id: "shop.example.com".to_owned(),
         scenario: "site-attack".to_owned(),
         verdict: "UNDER_ATTACK".to_owned(),
@@ -47,12 +47,14 @@ pub(crate) fn state() -> State {
         verdict_since_ms: None,
         why: None,
         unit: None,
+        kept_until_ms: None,
+        fields: None,
         incident: None,
     }
 }
 
-pub(crate) fn overridden() -> State {
-    State {
+pub(crate) fn overridden() -> ObjectState {
+    ObjectState {
         verdict: "CLEAR".to_owned(),
         previous_verdict: Some("UNDER_ATTACK".to_owned()),
         basis: Basis::Override,
@@ -69,8 +71,8 @@ pub(crate) fn overridden() -> State {
     }
 }
 
-fn silent() -> State {
-    State {
+fn silent() -> ObjectState {
+    ObjectState {
         verdict: "UNDETERMINED".to_owned(),
         previous_verdict: None,
         basis: Basis::NoQuorum,
@@ -83,7 +85,7 @@ fn silent() -> State {
 
 /// A state in which every text from outside contains line breaks, HTML and a character that reverses the direction of
 /// the text.
-fn hostile() -> State {
+fn hostile() -> ObjectState {
     let evil = "x\r\nBcc: victim@example.com\r\n\r\n<script>alert(1)</script>\u{202e}";
     let mut state = state();
     state.object_id = evil.to_owned();
@@ -103,7 +105,7 @@ fn hostile() -> State {
 }
 
 /// A notice about these states, which begins or ends an incident.
-pub(crate) fn notice(states: Vec<State>) -> Notice {
+pub(crate) fn notice(states: Vec<ObjectState>) -> Notice {
     let is_alone = states.len() == 1;
     let items = states.iter().map(|state| {
         let mut state = state.clone();
@@ -130,7 +132,7 @@ pub(crate) fn notice(states: Vec<State>) -> Notice {
             counted_ms: Some(state.since_ms),
             runbook: Some("https://wiki.example.com/attacks".to_owned()),
             contact: Some("network desk, 4711".to_owned()),
-            state: state.into(),
+            state,
         }
     });
     Notice {
@@ -179,7 +181,7 @@ fn to() -> Mailbox {
 
 /// Three sites are under attack, and one is clear again.
 pub(crate) fn storm() -> Notice {
-    let site = |id: &str, verdict: &str| State {
+    let site = |id: &str, verdict: &str| ObjectState {
         object_id: id.to_owned(),
         verdict: verdict.to_owned(),
         ..state()
@@ -196,7 +198,7 @@ pub(crate) fn storm() -> Notice {
 }
 
 /// The first notice about these states, a silent agent and, if there are states, one that disagrees.
-pub(crate) fn agent_notice(states: Vec<State>) -> Notice {
+pub(crate) fn agent_notice(states: Vec<ObjectState>) -> Notice {
     let refusal =
         serde_json::json!({"at_ms": SINCE - 9_000, "reason": "the token <b>is</b>\nunknown"});
     let mut agents = vec![serde_json::json!({
@@ -211,7 +213,7 @@ pub(crate) fn agent_notice(states: Vec<State>) -> Notice {
     let mut policy = NotificationPolicy::new(Timing::default(), routes, []);
     policy.agents(serde_json::from_value(list).unwrap(), SINCE + 1_000);
     for state in states {
-        policy.state(state.into(), SINCE + 1_000);
+        policy.state(state, SINCE + 1_000);
     }
     policy.due(SINCE + 4_000, |_, _| ()).remove(0).1
 }
@@ -221,7 +223,7 @@ pub(crate) fn large_storm() -> Notice {
     let names = ["shop", "blog", "api", "www", "pay", "login"];
     let sites = (1..=60_i64)
         .zip(names.iter().cycle())
-        .map(|(n, name)| State {
+        .map(|(n, name)| ObjectState {
             object_id: match n {
                 59 => "xn--mnchen-3ya.example".to_owned(),
                 _ => format!("{name}-{n}.example.com"),
@@ -326,7 +328,7 @@ fn mails_are_as_checked_in() {
         ("agent-silent", agent_notice(Vec::new())),
         (
             "agents-and-attack",
-            agent_notice(vec![State {
+            agent_notice(vec![ObjectState {
                 evidence: None,
                 ..state()
             }]),
@@ -493,7 +495,7 @@ fn texts_from_outside_add_no_header() {
 #[test]
 fn a_mail_about_a_few_objects_has_the_reason_of_each() {
     for (objects, reasons) in [(2, 2), (6, 0)] {
-        let site = |n| State {
+        let site = |n| ObjectState {
             object_id: format!("site-{n}"),
             why: Some("XSS".to_owned()),
             ..state()

@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use common::schema::State;
+use common::schema::ObjectState;
 
 use super::*;
 use crate::policy::related::RelatedIncident;
@@ -9,7 +9,7 @@ use crate::policy::related::RelatedIncident;
 fn each_runbook_has_its_objects() {
     let config = crate::delivery::mail::tests::config();
     let shown = |runbooks: &[(&str, Option<&str>)]| -> Vec<String> {
-        let states = runbooks.iter().map(|(id, _)| State {
+        let states = runbooks.iter().map(|(id, _)| ObjectState {
             object_id: (*id).to_owned(),
             ..crate::delivery::mail::tests::state()
         });
@@ -36,7 +36,7 @@ fn each_runbook_has_its_objects() {
 
 #[test]
 fn agents_and_reason_fit_to_the_verdict() {
-    let state = |verdict: &str, basis| State {
+    let state = |verdict: &str, basis| ObjectState {
         verdict: verdict.to_owned(),
         basis,
         ..crate::delivery::mail::tests::state()
@@ -76,7 +76,7 @@ fn agents_and_reason_fit_to_the_verdict() {
         (DELETED, Basis::Votes, (Some(0), 0), None),
     ];
     for (verdict, basis, votes, expected) in cases {
-        let shown = agents(&state(verdict, basis).into(), votes);
+        let shown = agents(&state(verdict, basis), votes);
         assert_eq!(shown.as_deref(), expected, "{verdict} {basis:?}");
     }
     let deleted = crate::delivery::mail::tests::notice(vec![state(DELETED, Basis::Votes)]);
@@ -170,7 +170,7 @@ fn the_manual_lists_all_variables() {
 #[test]
 fn the_query_in_an_id_is_not_shown() {
     let config = crate::delivery::mail::tests::config();
-    let state = State {
+    let state = ObjectState {
         object_id: "shop.example/up?key=secret".to_owned(),
         ..crate::delivery::mail::tests::state()
     };

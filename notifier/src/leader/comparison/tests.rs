@@ -70,7 +70,7 @@ async fn only_a_whole_and_current_list_counts() {
 
 #[tokio::test]
 async fn an_unavailable_object_is_not_an_unknown_one() {
-    let mut state = ObjectState::from(state());
+    let mut state = state();
     state.object_id = "a/b".to_owned();
     let found = |state| ComparisonAnswer::States(vec![("a/b".to_owned(), state)]);
     for (status, expected) in [

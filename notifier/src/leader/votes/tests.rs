@@ -3,14 +3,14 @@ use axum::{
     http::{StatusCode, Uri},
     response::{IntoResponse as _, Response},
 };
-use common::schema::State;
+use common::schema::ObjectState;
 use serde_json::json;
 
 use super::*;
 use crate::delivery::mail::tests::{config, notice, state, writer};
 
 /// The state of a site that two of three agents say is down. The slowest one has a cause of its own.
-fn published() -> State {
+fn published() -> ObjectState {
     let mut state = state();
     state.unit = Some("ms".to_owned());
     state.evidence.as_mut().unwrap().kind = Some("name not found".to_owned());
@@ -18,14 +18,14 @@ fn published() -> State {
 }
 
 /// The same state after the third agent has agreed.
-fn agreed() -> State {
+fn agreed() -> ObjectState {
     let mut state = published();
     state.votes[2].verdict = state.verdict.clone();
     state
 }
 
 /// The text of the mail about [`published`], if the service has the `present` state at `/`, and hangs at `/hangs`.
-async fn mail(path: &str, present: State) -> String {
+async fn mail(path: &str, present: ObjectState) -> String {
     let respond = async move |uri: Uri| -> Response {
         let alarm = |id, kind| json!({"object_id": id, "kind": kind});
         match uri.to_string().as_str() {
@@ -68,11 +68,11 @@ async fn a_mail_has_the_present_votes_and_the_cause_that_most_give() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn otherwise_it_says_when_the_votes_were_counted() {
-    let ended = State {
+    let ended = ObjectState {
         verdict: "CLEAR".to_owned(),
         ..agreed()
     };
-    let earlier = State {
+    let earlier = ObjectState {
         version: 1,
         ..agreed()
     };

@@ -1,5 +1,5 @@
 use common::schema::{
-    Acknowledgement, Basis, Cause, Evidence, Fields, Severity, Silence, State, Vote,
+    Acknowledgement, Basis, Cause, Evidence, Fields, ObjectState, Severity, Silence, Vote,
 };
 
 use super::{
@@ -40,7 +40,7 @@ fn state(object_id: &str, before: Option<&str>, verdict: &str, now_ms: i64) -> O
         observed_at_ms: now_ms,
         sequence: 1,
     };
-    ObjectState::from(State {
+    ObjectState {
         object_id: object_id.to_owned(),
         scenario: "site-attack".to_owned(),
         verdict: verdict.to_owned(),
@@ -58,15 +58,17 @@ fn state(object_id: &str, before: Option<&str>, verdict: &str, now_ms: i64) -> O
         verdict_since_ms: None,
         why: None,
         unit: None,
+        kept_until_ms: None,
+        fields: None,
         incident: None,
-    })
+    }
 }
 
 /// An object that has just come under attack, and of which no recipient knows.
 pub(crate) fn attack(now_ms: i64) -> TrackedObject {
     let state = crate::delivery::mail::tests::state();
     TrackedObject {
-        tracked: TrackedIncident::new(state.into(), &TIMING, now_ms),
+        tracked: TrackedIncident::new(state, &TIMING, now_ms),
         told: Vec::new(),
     }
 }

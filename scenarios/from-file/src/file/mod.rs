@@ -211,7 +211,6 @@ impl File {
         &self.shape.schema
     }
 
-    /// Unstable: only for the crates of this workspace.
     #[doc(hidden)]
     #[must_use]
     pub fn warnings(&self) -> &[String] {

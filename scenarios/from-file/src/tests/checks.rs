@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use engine::{
     scenario::general::Scenario as _,
     schema::{
-        Basis, CheckFields, Event, Incident, MuteAgent, Phase, SetAcknowledgement, State,
+        Basis, CheckFields, Event, Incident, MuteAgent, ObjectState, Phase, SetAcknowledgement,
         UnmuteAgent, WithdrawVote,
     },
     testing::{Random, TestDriver},
@@ -55,7 +55,7 @@ impl Site {
         self.0.crash();
     }
 
-    fn state(&mut self) -> State {
+    fn state(&mut self) -> ObjectState {
         self.0.state(SITE).unwrap()
     }
 

@@ -8,7 +8,7 @@ use engine::{
         general::{Case, Scenario},
         majority::{self, KOfN},
     },
-    schema::State,
+    schema::ObjectState,
     testing::{Random, TestDriver, compare, twin::Twins},
 };
 use serde::{Deserialize, Serialize};
@@ -111,7 +111,7 @@ fn report<S: Scenario>(object: &str, agent: &str, verdict: &str, at_ms: i64) -> 
 }
 
 /// Plays an outage, and returns the published states.
-fn outage<S: Scenario>(scenario: S) -> Vec<(String, Option<State>)> {
+fn outage<S: Scenario>(scenario: S) -> Vec<(String, Option<ObjectState>)> {
     let mut driver = TestDriver::new(scenario, T0);
     let steps = [
         (

@@ -2,7 +2,7 @@
 
 use engine::{
     scenario::general::Scenario as _,
-    schema::{Phase, State},
+    schema::{ObjectState, Phase},
     testing::{TestDriver, twin::Twins},
 };
 use serde_json::json;
@@ -17,7 +17,7 @@ fn driver() -> TestDriver<FromFile> {
 }
 
 /// Three edges report these rates, 2 s after their last reports.
-fn report(driver: &mut TestDriver<FromFile>, rates: [f64; 3]) -> State {
+fn report(driver: &mut TestDriver<FromFile>, rates: [f64; 3]) -> ObjectState {
     driver.advance_to(driver.now_ms() + 2_000);
     for (agent, rate) in ["a", "b", "c"].into_iter().zip(rates) {
         let report = json!({"object_id": SITE, "agent_id": agent, "requests_per_second": rate, "observed_at_ms": driver.now_ms()});
@@ -51,7 +51,8 @@ fn the_sum_decides_and_is_the_peak_of_the_incident() {
 #[test]
 fn states_have_the_numbers_as_they_were_sent() {
     let mut driver = driver();
-    let said = |state: &State| Vec::from_iter(state.votes.iter().map(|vote| vote.verdict.clone()));
+    let said =
+        |state: &ObjectState| Vec::from_iter(state.votes.iter().map(|vote| vote.verdict.clone()));
     let state = report(&mut driver, [20_000.0, 20_000.5, 3.0]);
     assert_eq!(said(&state), ["20000", "20000.5", "3"]);
     assert_eq!(state.evidence.unwrap().peak_rate, Some(40_004));

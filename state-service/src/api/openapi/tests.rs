@@ -4,7 +4,7 @@ use std::{fs, net::Ipv4Addr, path::Path, sync::LazyLock};
 
 use axum::http::StatusCode;
 use serde::Deserialize;
-use site_attack::SiteAttack;
+use site_attack::SiteAttackScenario;
 
 use super::*;
 use crate::api::{routes, tests::starting};
@@ -24,7 +24,7 @@ async fn ask(url: &str, method: &str, path: &str) -> (StatusCode, Value) {
 /// To accept a change: `UPDATE_EXPECT=1 cargo test -p state-service openapi`.
 #[tokio::test]
 async fn the_document_is_as_checked_in() {
-    let url = starting(routes::of_scenario(&ReportShape::of::<SiteAttack>())).await;
+    let url = starting(routes::of_scenario(&ReportShape::of::<SiteAttackScenario>())).await;
     let (_, document) = ask(&url, "get", "/v1/openapi.json").await;
     let text = format!("{document:#}\n");
     assert!(
@@ -45,7 +45,7 @@ async fn the_document_is_as_checked_in() {
 async fn the_router_and_the_manual_have_the_operations_of_the_document() {
     let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/api.md");
     let manual = fs::read_to_string(manual).unwrap();
-    let url = starting(routes::of_scenario(&ReportShape::of::<SiteAttack>())).await;
+    let url = starting(routes::of_scenario(&ReportShape::of::<SiteAttackScenario>())).await;
     let (_, document) = ask(&url, "get", "/v1/openapi.json").await;
     for (path, operations) in document["paths"].as_object().unwrap() {
         for method in ["get", "put", "post", "patch", "delete"] {

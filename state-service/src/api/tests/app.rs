@@ -39,7 +39,7 @@ use rdkafka::{
 };
 use reqwest::{RequestBuilder, header::HeaderMap};
 use serde_json::{Value, json};
-use site_attack::SiteAttack;
+use site_attack::SiteAttackScenario;
 use tokio::{net::TcpListener, sync::watch};
 
 use crate::{
@@ -51,7 +51,7 @@ use crate::{
     },
     budget::HttpBudget,
     cluster::Cluster,
-    config::ProgramSettings,
+    config::Config,
     server::{
         scenario::AppParts,
         scenario_settings::{ScenarioSettings, SharedParts, TypedFactory},
@@ -88,7 +88,7 @@ impl TestApp {
     /// Starts both instances with these further flags.
     pub(super) async fn start(flags: &[&str]) -> Self {
         let brokers = MockCluster::new(1).unwrap();
-        let names = TopicNames::of(SiteAttack::name());
+        let names = TopicNames::of(SiteAttackScenario::name());
         for topic in [&names.reports, &names.states, &names.incidents] {
             brokers.create_topic(topic, 1, 1).unwrap();
         }
@@ -103,8 +103,8 @@ impl TestApp {
             "--kafka",
             "log_level=3",
         ];
-        let settings = ProgramSettings::<SiteAttack>::parse_from(usual.iter().chain(flags));
-        let config = &settings.config;
+        let settings = Config::<SiteAttackScenario>::parse_from(usual.iter().chain(flags));
+        let config = &settings.common;
         let listeners = [listen().await, listen().await];
         let urls = listeners.each_ref().map(url);
         let store = Store::open(
@@ -135,7 +135,7 @@ impl TestApp {
             let schemas = schemas();
             let parts = AppParts {
                 common: &erased.common,
-                application_id: config.application_id(),
+                application_id: settings.application_id(),
                 api: erased.api,
                 scenario: erased.factory.for_api(&schemas).unwrap(),
                 schemas,
@@ -332,7 +332,7 @@ fn view(index: usize, urls: &[String; 2]) -> ClusterView {
 fn schemas() -> RegisteredSchemas {
     let (registry, mut ids) = (Registry::offline(), 1..);
     let mut register = |text: &str| registry.remember(ids.next().unwrap(), text).unwrap();
-    let checks = schema::CheckCodec::new(SiteAttack::report_schema()).unwrap();
+    let checks = schema::CheckCodec::new(SiteAttackScenario::report_schema()).unwrap();
     RegisteredSchemas {
         states: Encoder::new(register(schema::STATE)),
         incident_events: Encoder::new(register(schema::INCIDENT_EVENT)),
@@ -341,7 +341,7 @@ fn schemas() -> RegisteredSchemas {
             .iter()
             .map(|text| register(text))
             .collect(),
-        reports: register(SiteAttack::report_schema()),
+        reports: register(SiteAttackScenario::report_schema()),
         window_schema: Arc::new(register(checks.window_schema()).into()),
         checks_schema: Arc::new(register(checks.schema()).into()),
         mutes: Encoder::new(register(schema::MUTES_IN_FORCE)),
@@ -367,14 +367,14 @@ impl task::Schemas for KnownSchemas {
 
 /// Processes and commits one record after the other, until `ended`.
 fn work(
-    program: &ProgramSettings<SiteAttack>,
+    program: &Config<SiteAttackScenario>,
     shared: SharedParts,
     store: &Arc<Store>,
     owner: &TestInstance,
     ended: &Shutdown,
 ) {
-    let config = &program.config;
-    let names = TopicNames::of(SiteAttack::name());
+    let config = &program.common;
+    let names = TopicNames::of(SiteAttackScenario::name());
     let registered = schemas();
     let settings = task::TaskSettings {
         source_topic: names.reports.as_str().into(),
@@ -386,7 +386,7 @@ fn work(
         dead_letters: registered.dead_letters.clone(),
         objects: MemoryPool::of(16 << 20),
     };
-    let scenario = Arc::new(SiteAttack::new(config.rules.clone()));
+    let scenario = Arc::new(SiteAttackScenario::new(program.rules.scenario.clone()));
     let processors = TypedFactory::new(program, scenario).processors(&registered, shared);
     let processor = processors.unwrap()(0);
     let task = Task::new(0, settings, processor, Arc::clone(store), 0).unwrap();
@@ -407,7 +407,7 @@ fn work(
         for output in epoch.outputs.iter() {
             let topic = match output.to {
                 Destination::States => &names.states,
-                Destination::Incidents => &names.incidents,
+                Destination::Archive => &names.incidents,
                 _ => continue,
             };
             let mut record = BaseRecord::<[u8], [u8]>::to(topic);

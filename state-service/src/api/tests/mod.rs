@@ -2,7 +2,7 @@
 
 use axum::routing::get;
 use serde_json::{Value, json};
-use site_attack::SiteAttack;
+use site_attack::SiteAttackScenario;
 
 use super::routes;
 
@@ -47,7 +47,10 @@ fn column(list: &Value, name: &str) -> Value {
 
 #[tokio::test]
 async fn a_starting_service_shows_the_page_and_says_what_it_waits_for() {
-    let url = starting(routes::of_scenario(&routes::ReportShape::of::<SiteAttack>())).await;
+    let url = starting(routes::of_scenario(&routes::ReportShape::of::<
+        SiteAttackScenario,
+    >()))
+    .await;
     let client = reqwest::Client::new();
     for path in ["/", "/livez", "/metrics"] {
         assert_eq!(send(client.get(format!("{url}{path}"))).await.status, 200);
@@ -68,7 +71,7 @@ async fn a_starting_service_shows_the_page_and_says_what_it_waits_for() {
 
 #[tokio::test]
 async fn a_panic_in_a_handler_is_answered_with_500() {
-    let mut routes = routes::of_scenario(&routes::ReportShape::of::<SiteAttack>());
+    let mut routes = routes::of_scenario(&routes::ReportShape::of::<SiteAttackScenario>());
     let broken = async || -> String { panic!("this handler is broken") };
     routes.others = routes.others.route("/broken", get(broken));
     let url = starting(routes).await;

@@ -174,7 +174,7 @@ fn split_args(args: &[OsString], rules: &clap::Command, archived: &[String]) -> 
 
 /// Runs the command. `args` are without the word `backtest`.
 pub(crate) fn main<S: Scenario>(args: &[OsString]) -> ExitCode {
-    let service = crate::config::ProgramSettings::<S>::command();
+    let service = crate::config::Config::<S>::command();
     let split = |archived: &[String]| split_args(args, &RuleFlags::<S>::command(), archived);
     let parse = |args| parse_part::<BacktestConfig<S>>(args, &service);
     // The first reading finds mistakes, and says where the archived rules are.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use common::{
     avro::wire,
-    schema::{Basis, ObjectState, Silence, State, UNDETERMINED},
+    schema::{Basis, ObjectState, Silence, UNDETERMINED},
 };
 use serde::Deserialize;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -57,7 +57,7 @@ pub(super) struct PublishedStates<'f> {
     pub(super) removed: BTreeSet<String>,
     /// The states of the objects whose alarm has begun or ended by votes since the export. Going back would tell people that a
     /// present alarm is over, or that a past one has begun.
-    pub(super) newer: BTreeMap<String, State>,
+    pub(super) newer: BTreeMap<String, ObjectState>,
     /// What happens to objects and alarms, for people to read.
     pub(super) changes: Vec<String>,
 }
@@ -116,7 +116,7 @@ impl<'f> PublishedStates<'f> {
                         alarms.insert(id.to_string(), is_alarm);
                         if goes_back
                             && version.since_ms > header.exported_at_ms
-                            && let Ok(state) = schema.read::<State>(datum)
+                            && let Ok(state) = schema.read::<ObjectState>(datum)
                             && state.basis != Basis::Override
                             && state
                                 .verdict_since_ms
@@ -171,10 +171,7 @@ impl<'f> PublishedStates<'f> {
     pub(super) fn has(&self, key: &str, hash: Option<u64>) -> bool {
         let published = match self.file.index_of(key.as_bytes()) {
             Some(index) => Some(self.hashes[index]),
-            None => self
-                .newer
-                .get(key)
-                .map(|state| state_hash(&state.clone().into())),
+            None => self.newer.get(key).map(|state| state_hash(&state.clone())),
         };
         published == Some(hash.unwrap_or(0))
     }

@@ -84,7 +84,7 @@ impl<S: Scenario> Validate for VerifyConfig<S> {
 
 /// Runs the command. `args` are without the word `verify`.
 pub(crate) fn main<S: Scenario>(args: Vec<OsString>) -> ExitCode {
-    let service = crate::config::ProgramSettings::<S>::command();
+    let service = crate::config::Config::<S>::command();
     let config: VerifyConfig<S> = parse_part(args.clone(), &service);
     let flags = texts_of_part::<VerifyConfig<S>>(args, &service);
     let flags = flags

@@ -109,8 +109,10 @@ mod tests {
     fn texts_from_outside_cannot_control_the_terminal() {
         let mut summary = VerifySummary::new(0);
         summary.note("\u{1b}[31m".to_owned());
-        summary
-            .add::<common::schema::State>(Finding::Difference(0, "\u{202e}moc.elpmaxe".to_owned()));
+        summary.add::<common::schema::ObjectState>(Finding::Difference(
+            0,
+            "\u{202e}moc.elpmaxe".to_owned(),
+        ));
         let text = summary.finish();
         assert!(!text.contains(['\u{1b}', '\u{202e}']), "{text}");
     }

@@ -1,18 +1,18 @@
 //! From the lines of a log to the states of a site, with `--count-together`. Times are in seconds from [`NOW_MS`].
 
-use common::schema::{CheckCodec, MuteAgent, State};
+use common::schema::{CheckCodec, MuteAgent, ObjectState};
 use engine::{
     scenario::{Scenario as _, majority::EdgeRules},
     testing::{Random, TestDriver},
 };
-use site_attack::SiteAttackBy;
+use site_attack::SiteAttackScenario;
 
 use super::*;
 
 const MAPPING: &str = "object = '/site'\ntime = '/at'\n[events]\nthreshold = 10\nwithin = '2m'\ndistinct = '/from'\npath = '/uri'\n";
 
 struct Site {
-    driver: TestDriver<SiteAttackBy<EdgeRules>>,
+    driver: TestDriver<SiteAttackScenario>,
     all: Hooks,
     mapping: Mapping,
     codec: CheckCodec,
@@ -24,7 +24,7 @@ impl Site {
         rules.count_together = true;
         let all = Hooks::read::<SiteAttackVerdict>(&[], SITE_ATTACK_REPORT).unwrap();
         Self {
-            driver: TestDriver::new(SiteAttackBy::new(rules), NOW_MS),
+            driver: TestDriver::new(SiteAttackScenario::new(rules), NOW_MS),
             mapping: all.parse(&format!("{MAPPING}{more_keys}")).unwrap(),
             all,
             codec: CheckCodec::new(SITE_ATTACK_REPORT).unwrap(),
@@ -100,7 +100,7 @@ impl Site {
         }
     }
 
-    fn published(&mut self) -> Vec<State> {
+    fn published(&mut self) -> Vec<ObjectState> {
         self.driver.advance_to(self.driver.now_ms() + 1_000_000);
         self.driver
             .transitions()
@@ -225,7 +225,7 @@ fn a_late_attack_is_told_once_with_its_time_and_size() {
     );
     incidents.dedup();
     assert_eq!(incidents, [NOW_MS + 1_000_000]);
-    let line = |state: &State| {
+    let line = |state: &ObjectState| {
         format!(
             "{} {} {}\n",
             (state.since_ms - NOW_MS) / 1_000,

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use common::schema::State;
+use common::schema::ObjectState;
 use e2e::{Application, Service};
 use reqwest::StatusCode;
 
@@ -397,7 +397,7 @@ pub fn client(timeout: Duration) -> Result<reqwest::Client> {
 ///
 /// # Errors
 /// The instance does not answer, or answers with an unexpected status.
-pub async fn read(client: &reqwest::Client, url: &str) -> Result<Option<State>> {
+pub async fn read(client: &reqwest::Client, url: &str) -> Result<Option<ObjectState>> {
     let answer = client.get(url).send().await?;
     match answer.status() {
         StatusCode::OK => Ok(Some(answer.json().await?)),

@@ -26,7 +26,7 @@ pub(super) async fn processed(service: &Service) -> Result<u64> {
     let metrics = service.metrics().await?;
     // The conversion is safe, because the metric is a counter.
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-    Ok(metrics.sum("records_consumed_total", &[]) as u64)
+    Ok(metrics.sum("shared_state_records_consumed_total", &[]) as u64)
 }
 
 /// See [`super::Instance::standby_lag`].

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use common::schema::{SiteAttackReport, State};
+use common::schema::{ObjectState, SiteAttackReport};
 use serde::Serialize;
 
 use super::waiting::all_committed;
@@ -46,9 +46,9 @@ pub struct Args {
 #[derive(Debug, Default, PartialEq)]
 struct Outcome {
     /// All states that were published for each object, oldest first.
-    transitions: BTreeMap<String, Vec<State>>,
+    transitions: BTreeMap<String, Vec<ObjectState>>,
     /// The state that the instance returns at the end for each object; `None` if it does not know the object.
-    answers: BTreeMap<String, Option<State>>,
+    answers: BTreeMap<String, Option<ObjectState>>,
 }
 
 /// Sends the same reports to both systems, and compares the results.
@@ -128,8 +128,8 @@ async fn outcome(lab: &Lab, variant: &Variant, reports: &[SiteAttackReport]) -> 
 }
 
 /// Sets the fields that may differ between the systems to fixed values.
-fn comparable(state: State) -> State {
-    State {
+fn comparable(state: ObjectState) -> ObjectState {
+    ObjectState {
         since_ms: 0,
         severity: None,
         evidence: None,
@@ -175,8 +175,8 @@ mod tests {
 
     use super::*;
 
-    fn state(version: i64, since_ms: i64) -> State {
-        State {
+    fn state(version: i64, since_ms: i64) -> ObjectState {
+        ObjectState {
             object_id: "a".into(),
             scenario: "s".into(),
             verdict: "CLEAR".into(),
@@ -194,6 +194,8 @@ mod tests {
             verdict_since_ms: None,
             why: None,
             unit: None,
+            kept_until_ms: None,
+            fields: None,
             incident: None,
         }
     }

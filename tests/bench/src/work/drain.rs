@@ -263,7 +263,10 @@ async fn timers_fired(instance: &Instance, records: u64) -> Result<Moment> {
     };
     let mut fired = 0.0;
     while last.at.elapsed() < Duration::from_secs(1) {
-        let now = service.metrics().await?.sum("timers_fired_total", &[]);
+        let now = service
+            .metrics()
+            .await?
+            .sum("shared_state_timers_fired_total", &[]);
         if now > fired {
             (fired, last) = (now, Moment::now(instance, records)?);
         }

@@ -46,7 +46,10 @@ pub(crate) async fn backlog_committed(
         return all_committed(app, timeout).await;
     };
     e2e::eventually("the backlog is committed", timeout, async || {
-        let committed = service.metrics().await?.sum("records_processed_total", &[]);
+        let committed = service
+            .metrics()
+            .await?
+            .sum("shared_state_records_processed_total", &[]);
         ensure!(committed >= reports as f64, "{committed} of {reports}");
         Ok(())
     })

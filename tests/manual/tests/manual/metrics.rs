@@ -1,6 +1,6 @@
 //! Generates the reference of metrics from the definitions that `/metrics` shows.
 
-use common::metrics::Metric;
+use common::process::metrics::Metric;
 use expect_test::expect_file;
 use manual::project_path;
 
@@ -10,17 +10,6 @@ fn rows(metrics: &[Metric]) -> String {
         format!("| `{}` | {kind} | {} |\n", metric.name(), metric.help())
     };
     metrics.iter().map(row).collect()
-}
-
-fn old_names(metrics: &[Metric]) -> String {
-    let row = |metric: &Metric| {
-        Some(format!(
-            "| `{}` | `{}` |\n",
-            metric.old_name()?,
-            metric.name()
-        ))
-    };
-    metrics.iter().filter_map(row).collect()
 }
 
 #[test]
@@ -47,18 +36,9 @@ import does not count them again. Consumed records, timers and panics are counte
 
 | metric | type | meaning |
 |---|---|---|
-{}
-## Old names
-
-These metrics are also exported under their old names. In `reports_ignored_total`, the label `reason` is
-called `why`.
-
-| old name | name |
-|---|---|
 {}",
         rows(&service),
         rows(notifier),
-        old_names(&[&service, notifier].concat()),
     );
     expect_file![project_path("docs/reference/metrics.md")].assert_eq(&page);
 }

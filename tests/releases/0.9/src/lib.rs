@@ -16,6 +16,7 @@ use state_service::processor;
 pub mod agent_monitor;
 #[path = "../domain-attacks/src/lib.rs"]
 pub mod domain_attacks;
+#[expect(missing_docs, reason = "the guide leaves a field without a comment")]
 #[path = "../host-compromise/src/lib.rs"]
 pub mod host_compromise;
 #[path = "../link-health/src/lib.rs"]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use common::schema::State;
+use common::schema::ObjectState;
 use e2e::Api;
 
 use super::{Class, Finding, rows::Moment};
@@ -17,7 +17,7 @@ pub struct Listed {
     /// Name of the instance.
     pub instance: String,
     /// States of all objects in the list, by object id.
-    pub objects: BTreeMap<String, State>,
+    pub objects: BTreeMap<String, ObjectState>,
 }
 
 /// Reads the whole list of objects from an instance, page by page.
@@ -46,7 +46,7 @@ pub async fn list(instance: &str, api: &Api) -> Result<Listed> {
 pub fn check(
     listed: &Listed,
     objects: &BTreeMap<&str, &Object>,
-    later: &BTreeMap<String, Vec<Option<State>>>,
+    later: &BTreeMap<String, Vec<Option<ObjectState>>>,
     skip: &dyn Fn(&str) -> bool,
     moment: Moment,
 ) -> Vec<Finding> {
@@ -84,9 +84,9 @@ pub fn check(
 
 /// Are both states equal, apart from votes, evidence, incident and `why`? An instance returns the current ones, but a
 /// published state has those of its transition.
-fn same(published: &State, answered: &State) -> bool {
+fn same(published: &ObjectState, answered: &ObjectState) -> bool {
     let (votes, evidence) = (answered.votes.clone(), answered.evidence.clone());
-    State {
+    ObjectState {
         votes,
         evidence,
         incident: answered.incident.clone(),
@@ -95,7 +95,7 @@ fn same(published: &State, answered: &State) -> bool {
     } == *answered
 }
 
-fn is_published(object: &Object, state: &State) -> bool {
+fn is_published(object: &Object, state: &ObjectState) -> bool {
     let found = (
         state.verdict.as_str(),
         state.previous_verdict.as_deref(),
@@ -113,7 +113,7 @@ fn is_published(object: &Object, state: &State) -> bool {
 }
 
 /// Checks that the votes in an answer are those of some time while the list was read.
-fn votes_differ(object: &Object, state: &State, moment: Moment) -> Option<String> {
+fn votes_differ(object: &Object, state: &ObjectState, moment: Moment) -> Option<String> {
     let is_right = moment
         .turning_points(object.expiries())
         .any(|at_ms| object.fresh(at_ms) == state.votes);
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn an_answer_may_have_a_newer_reason_but_no_other_transition() {
         let state = published("shop.example.com", "UNDER_ATTACK", None);
-        let fits = |change: fn(&mut State)| {
+        let fits = |change: fn(&mut ObjectState)| {
             let mut answered = state.clone();
             change(&mut answered);
             same(&state, &answered)

@@ -21,7 +21,7 @@ use anyhow::{Context as _, Result};
 use common::{
     avro::{Decoder, wire},
     kafka::{KafkaArgs, topics::TopicNames},
-    schema::{DEAD_LETTER, DeadLetter, STATE, State},
+    schema::{DEAD_LETTER, DeadLetter, ObjectState, STATE},
 };
 use e2e::topics::Record;
 use serde::de::DeserializeOwned;
@@ -78,7 +78,7 @@ pub struct Checker {
     place: Place,
     names: TopicNames,
     reader: Reader,
-    state: Decoder<State>,
+    state: Decoder<ObjectState>,
     dead_letter: Decoder<DeadLetter>,
     source: Tail,
     foreign: Option<Tail>,
@@ -219,7 +219,7 @@ impl Checker {
         let lists = list()?;
         let until_ms = now_ms();
         let published = self.read_states()?;
-        let mut later: BTreeMap<String, Vec<Option<State>>> = BTreeMap::new();
+        let mut later: BTreeMap<String, Vec<Option<ObjectState>>> = BTreeMap::new();
         for (record, state) in self.later.iter().chain(&published) {
             let of_object = later.entry(record.key_text()).or_default();
             of_object.push(state.clone());

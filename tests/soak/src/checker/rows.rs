@@ -262,7 +262,7 @@ mod tests {
         scenario::{Scenario as _, majority},
         testing::TestDriver,
     };
-    use site_attack::SiteAttack;
+    use site_attack::SiteAttackScenario;
 
     use super::*;
     use crate::model::{Change, Rules};
@@ -281,11 +281,14 @@ mod tests {
             requests_per_second: None,
             detail: None,
         };
-        let scenario = SiteAttack::new(majority::Rules {
-            freshness: Duration::from_secs(1),
-            quorum: 2,
-            weight: Vec::new(),
-        });
+        let scenario = SiteAttackScenario::new(
+            majority::Rules {
+                freshness: Duration::from_secs(1),
+                quorum: 2,
+                weight: Vec::new(),
+            }
+            .into(),
+        );
         let mut driver = TestDriver::new(scenario, NOW_MS);
         driver.register(100, SITE_ATTACK_REPORT);
         let value = driver.encode(100, &report);
@@ -294,7 +297,7 @@ mod tests {
         let row = driver.store().get(b"osite").unwrap().unwrap();
 
         let rules = Rules {
-            scenario: SiteAttack::NAME.to_owned(),
+            scenario: SiteAttackScenario::NAME.to_owned(),
             freshness_ms: 1_000,
             max_validity_ms: 10_000,
             forget_after_ms: None,

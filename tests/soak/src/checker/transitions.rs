@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use common::schema::{Cause, State};
+use common::schema::{Cause, ObjectState};
 use e2e::topics::Record;
 
 use super::{
@@ -17,7 +17,7 @@ use crate::model::{Change, Object, Rules};
 const CHECK: &str = "transitions";
 
 /// A record of the states topic, and the state in it; `None` if the object was deleted.
-pub type Published = (Record, Option<State>);
+pub type Published = (Record, Option<ObjectState>);
 
 /// The published states of all objects that were explained so far.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 
 use common::{
     avro::wire::HEADER_LEN,
-    schema::{SetState, SiteAttackReport, SiteAttackVerdict, State},
+    schema::{ObjectState, SetState, SiteAttackReport, SiteAttackVerdict},
 };
 
 use super::{History, Write};
@@ -100,8 +100,8 @@ impl History {
     }
 }
 
-fn state(id: &str) -> State {
-    State {
+fn state(id: &str) -> ObjectState {
+    ObjectState {
         object_id: id.to_owned(),
         scenario: "site-attack".to_owned(),
         verdict: "CLEAR".to_owned(),
@@ -119,6 +119,8 @@ fn state(id: &str) -> State {
         verdict_since_ms: None,
         why: None,
         unit: None,
+        kept_until_ms: None,
+        fields: None,
         incident: None,
     }
 }

@@ -4,8 +4,8 @@ use anyhow::Result;
 use common::{
     avro::{Encoder, registry::Registry},
     schema::{
-        self, CheckCodec, ClearOverride, DeleteObject, SITE_ATTACK_REPORT, SetState,
-        SiteAttackReport, State,
+        self, CheckCodec, ClearOverride, DeleteObject, ObjectState, SITE_ATTACK_REPORT, SetState,
+        SiteAttackReport,
     },
 };
 
@@ -19,7 +19,7 @@ pub struct Schemas {
     pub(super) clear_override: Encoder<ClearOverride>,
     pub(super) delete_object: Encoder<DeleteObject>,
     /// For records of a type that is not allowed in the reports topic.
-    pub(super) state: Encoder<State>,
+    pub(super) state: Encoder<ObjectState>,
     /// Id of a newer report schema, with one more verdict that the service does not know.
     pub(super) newer_report: u32,
 }

@@ -111,7 +111,7 @@ impl Sent<'_> {
             let (topic, partition) = match to {
                 Destination::States => (topics.states, Some(self.task.partition)),
                 Destination::DeadLetters(_) => (topics.dead_letters, None),
-                Destination::ARCHIVE => match topics.archive {
+                Destination::Archive => match topics.archive {
                     Some(archive) => (archive, None),
                     None => continue,
                 },

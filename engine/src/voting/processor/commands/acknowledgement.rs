@@ -1,15 +1,13 @@
 //! Sets and ends the acknowledgement of an object.
 
+use common::schema::Action;
 use common::schema::{Acknowledgement, Cause, ClearAcknowledgement, SetAcknowledgement};
 
 use super::{Apply, Target, admission::check_end};
 use crate::{
     runtime::task::processor::{Failure, Reason, Rejected},
     voting::{
-        object::{
-            Object,
-            history::{HistoryCommand, OperatorAction},
-        },
+        object::{Object, history::HistoryCommand},
         processor::{findings::Findings, view},
         scenario::general::Scenario,
     },
@@ -20,7 +18,7 @@ impl Apply for SetAcknowledgement {
         check_end(self.expires_at_ms)?;
         let operator = self.operator.as_deref();
         let note = self.note.as_deref();
-        let by = HistoryCommand::new(OperatorAction::Acknowledge, operator, note);
+        let by = HistoryCommand::new(Action::Acknowledge, operator, note);
         let acknowledgement = Acknowledgement {
             operator: self.operator,
             note: self.note,
@@ -33,11 +31,7 @@ impl Apply for SetAcknowledgement {
 
 impl Apply for ClearAcknowledgement {
     fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
-        let by = HistoryCommand::new(
-            OperatorAction::ClearAcknowledgement,
-            self.operator.as_deref(),
-            None,
-        );
+        let by = HistoryCommand::new(Action::ClearAcknowledgement, self.operator.as_deref(), None);
         replace(target, None, by)
     }
 }

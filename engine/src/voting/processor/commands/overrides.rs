@@ -1,16 +1,13 @@
 //! Sets and ends the override of an object.
 
+use common::schema::Action;
 use common::schema::{Cause, ClearOverride, SetState, Verdict as _};
 
 use super::{Apply, Target, admission::check_end};
 use crate::{
     runtime::task::processor::{Failure, Reason, Rejected},
     voting::{
-        object::{
-            Object, OverrideRow,
-            history::{HistoryCommand, OperatorAction},
-            verdict_index,
-        },
+        object::{Object, OverrideRow, history::HistoryCommand, verdict_index},
         processor::findings::Findings,
         scenario::general::Scenario,
     },
@@ -43,11 +40,7 @@ impl Apply for SetState {
         }
         let operator = self.operator.as_deref();
         let note = self.note.as_deref();
-        update.command = Some(HistoryCommand::new(
-            OperatorAction::SetState,
-            operator,
-            note,
-        ));
+        update.command = Some(HistoryCommand::new(Action::SetState, operator, note));
         object.override_ = Some(Box::new(OverrideRow {
             verdict: verdict_index(verdict),
             operator: self.operator,
@@ -67,11 +60,7 @@ impl Apply for SetState {
 impl Apply for ClearOverride {
     fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
         let (mut update, objects) = target.begin_update();
-        let by = HistoryCommand::new(
-            OperatorAction::ClearOverride,
-            self.operator.as_deref(),
-            None,
-        );
+        let by = HistoryCommand::new(Action::ClearOverride, self.operator.as_deref(), None);
         let entry = objects.entry(update.key)?;
         if entry.get().is_some_and(|o| o.override_.is_some())
             && let Some(object) = entry.get_mut()

@@ -1,15 +1,13 @@
 //! Sets and ends the silence of one object.
 
+use common::schema::Action;
 use common::schema::{Cause, ClearSilence, SetSilence, Silence};
 
 use super::{Apply, Target, admission::check_end};
 use crate::{
     runtime::task::processor::Failure,
     voting::{
-        object::{
-            Object,
-            history::{HistoryCommand, OperatorAction},
-        },
+        object::{Object, history::HistoryCommand},
         processor::findings::Findings,
         scenario::general::Scenario,
     },
@@ -20,7 +18,7 @@ impl Apply for SetSilence {
         check_end(Some(self.expires_at_ms))?;
         let operator = self.operator.as_deref();
         let note = self.note.as_deref();
-        let by = HistoryCommand::new(OperatorAction::Silence, operator, note);
+        let by = HistoryCommand::new(Action::Silence, operator, note);
         let silence = Silence {
             operator: self.operator,
             note: self.note,
@@ -33,7 +31,7 @@ impl Apply for SetSilence {
 
 impl Apply for ClearSilence {
     fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
-        let by = HistoryCommand::new(OperatorAction::ClearSilence, self.operator.as_deref(), None);
+        let by = HistoryCommand::new(Action::ClearSilence, self.operator.as_deref(), None);
         replace(target, None, by)
     }
 }

@@ -21,7 +21,7 @@ const LOADING: Duration = Duration::from_mins(10);
 async fn processed(service: &Service, at_least: f64, patience: Duration) -> Result<()> {
     let look = async || {
         let metrics = service.metrics().await?;
-        Ok(metrics.sum("records_processed_total", &[]))
+        Ok(metrics.sum("shared_state_records_processed_total", &[]))
     };
     until("the reports are processed", patience, look, |n| {
         *n >= at_least

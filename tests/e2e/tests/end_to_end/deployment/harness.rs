@@ -40,7 +40,7 @@ async fn an_instance_lives_dies_and_comes_back() -> Result<()> {
         a.restart().await?;
         a.ready().await?;
         ensure!(a.api().await?.get("shop.example.com").await? == state);
-        ensure!(a.metrics().await?.sum("tasks_running", &[]) > 1.5);
+        ensure!(a.metrics().await?.sum("shared_state_tasks_running", &[]) > 1.5);
         ensure!(a.terminate().await? == 0);
         ensure!(app.tails().contains("shutting down"));
         Ok(())

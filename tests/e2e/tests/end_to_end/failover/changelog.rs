@@ -6,7 +6,7 @@ use std::fs;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use common::kafka::KafkaArgs;
-use common::schema::{SiteAttackVerdict::UnderAttack, State};
+use common::schema::{ObjectState, SiteAttackVerdict::UnderAttack};
 use e2e::api::{Cluster, Set};
 use e2e::topics::Record;
 use e2e::{Application, TIMEOUT, run_test, run_test_with, until};
@@ -114,7 +114,10 @@ async fn what_kafka_says_is_committed_and_is_not_there_is_done_again() -> Result
         let known = async || api.get("last.example.com").await;
         until("it is processed again", TIMEOUT, known, Option::is_some).await?;
         let reason = [("reason", "uncommitted")];
-        let aside = a.metrics().await?.sum("stores_set_aside_total", &reason);
+        let aside = a
+            .metrics()
+            .await?
+            .sum("shared_state_stores_discarded_total", &reason);
         ensure!((aside - 1.0).abs() < 0.5, "{aside} stores set aside, not 1");
         ensure!(a.log().lines_with("missing from the changelog").len() == 1);
         let after = topics.read(&changelog).await?;
@@ -285,7 +288,7 @@ async fn what_kafka_leaves_open_is_ended() -> Result<()> {
         }
         let known = async || states(&api, before.keys()).await;
         let attacked =
-            |s: &BTreeMap<String, State>| s.values().all(|s| s.verdict == "UNDER_ATTACK");
+            |s: &BTreeMap<String, ObjectState>| s.values().all(|s| s.verdict == "UNDER_ATTACK");
         until("all are attacked", TIMEOUT, known, attacked).await?;
         for topic in [&names.changelog, &names.states, &names.reports] {
             let records = app.topics()?.read(topic).await?;
@@ -345,7 +348,7 @@ async fn a_compacted_changelog_restores_the_same() -> Result<()> {
         })
         .await?;
         let known = async || states(&api, expected.keys()).await;
-        let attacked = |states: &BTreeMap<String, State>| {
+        let attacked = |states: &BTreeMap<String, ObjectState>| {
             states.len() == 39 && states.values().all(|s| s.verdict == "UNDER_ATTACK")
         };
         let expected = until("all are attacked", TIMEOUT, known, attacked).await?;
@@ -355,7 +358,10 @@ async fn a_compacted_changelog_restores_the_same() -> Result<()> {
         a.restart().await?;
         a.ready().await?;
         ensure!(states(&a.api().await?, expected.keys()).await? == expected);
-        let aside = a.metrics().await?.sum("stores_set_aside_total", &[]);
+        let aside = a
+            .metrics()
+            .await?
+            .sum("shared_state_stores_discarded_total", &[]);
         ensure!(aside < 0.5, "{aside} stores set aside");
         a.kill().await?;
         fs::remove_dir_all(stores(app, "a", app.id()))?;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, ensure};
 use common::schema::{
+    ObjectState,
     SiteAttackVerdict::{Clear, UnderAttack},
-    State,
 };
 use e2e::{
     Api, Application, Service, TIMEOUT,
@@ -60,7 +60,7 @@ async fn fill(app: &Application, count: usize, sequence: i64) -> Result<Vec<Stri
 }
 
 /// Waits until this instance lists `count` objects, and returns their states by id.
-async fn listed(api: &Api, count: usize) -> Result<BTreeMap<String, State>> {
+async fn listed(api: &Api, count: usize) -> Result<BTreeMap<String, ObjectState>> {
     let look = async || Ok(api.list("").await?.objects);
     let objects = until("every object is listed", TIMEOUT, look, |o| {
         o.len() == count

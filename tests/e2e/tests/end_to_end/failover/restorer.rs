@@ -100,8 +100,8 @@ impl Log {
     }
 }
 
-fn kafka(app: &Application) -> kafka::Args {
-    kafka::Args {
+fn kafka(app: &Application) -> kafka::KafkaArgs {
+    kafka::KafkaArgs {
         bootstrap_servers: app.bootstrap().to_owned(),
         kafka: Vec::new(),
     }

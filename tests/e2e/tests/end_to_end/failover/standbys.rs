@@ -81,8 +81,8 @@ async fn a_new_instance_warms_up_before_partitions_move_to_it() -> Result<()> {
             |c: &Cluster| (c.running_at("a"), c.running_at("b")) == (4, 4),
         )
         .await?;
-        let restored = count(&b, "restored_records_total").await?;
-        let followed = count(&b, "followed_records_total").await?;
+        let restored = count(&b, "shared_state_restored_records_total").await?;
+        let followed = count(&b, "shared_state_standby_records_total").await?;
         // Instance b must have read the rows of its partitions as a standby, before it got them. These are about half
         // of the 400 objects.
         ensure!(followed > 150.0, "{followed} records were followed");
@@ -148,12 +148,13 @@ async fn a_standby_that_differs_from_its_active_is_rebuilt() -> Result<()> {
             topics
                 .report(&report(&id, "waf-1", verdict, sequence))
                 .await?;
-            Ok(b.metrics()
-                .await?
-                .sum("stores_set_aside_total", &[("reason", "different")]))
+            Ok(b.metrics().await?.sum(
+                "shared_state_stores_discarded_total",
+                &[("reason", "different")],
+            ))
         };
         until("the standby is rebuilt", TIMEOUT * 2, look, |n| *n > 0.5).await?;
-        let mismatches = count(&b, "digest_mismatches_total").await?;
+        let mismatches = count(&b, "shared_state_digest_mismatches_total").await?;
         ensure!((mismatches - 1.0).abs() < 0.5, "{mismatches} differences");
         // Afterwards, the standby must have the same rows as the owner.
         followed(&api).await?;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use common::schema::{
+    ObjectState,
     SiteAttackVerdict::{Clear, UnderAttack},
-    State,
 };
 use e2e::{Api, Application, Service, TIMEOUT, run_test, until};
 use rdkafka::ClientConfig;
@@ -29,7 +29,7 @@ pub(crate) async fn fill(
     app: &Application,
     a: &Service,
     count: usize,
-) -> Result<BTreeMap<String, State>> {
+) -> Result<BTreeMap<String, ObjectState>> {
     let topics = app.topics()?;
     let ids: Vec<String> = (0..count)
         .map(|i| format!("site-{i:04}.example.com"))
@@ -49,7 +49,7 @@ pub(crate) async fn fill(
 pub(crate) async fn states(
     api: &Api,
     ids: impl IntoIterator<Item = &String>,
-) -> Result<BTreeMap<String, State>> {
+) -> Result<BTreeMap<String, ObjectState>> {
     let mut states = BTreeMap::new();
     for id in ids {
         if let Some(state) = api.get(id).await? {
@@ -98,7 +98,10 @@ async fn a_damaged_store_is_set_aside_and_restored() -> Result<()> {
         a.ready().await?;
         ensure!(states(&a.api().await?, before.keys()).await? == before);
         let broken = [("reason", "broken")];
-        let aside = a.metrics().await?.sum("stores_set_aside_total", &broken);
+        let aside = a
+            .metrics()
+            .await?
+            .sum("shared_state_stores_discarded_total", &broken);
         ensure!((aside - 2.0).abs() < 0.5, "{aside} stores set aside, not 2");
         let said = a.log().lines_with("the store is set aside");
         ensure!(said.len() == 2, "{said:?}");
@@ -286,7 +289,8 @@ async fn tasks_go_on_while_another_store_is_restored_from_nothing() -> Result<()
         }
         let api = a.api().await?;
         let look = async || Ok(states(&api, standing.iter().copied()).await?);
-        let changed = |now: &BTreeMap<String, State>| now.iter().all(|(id, s)| *s != before[id]);
+        let changed =
+            |now: &BTreeMap<String, ObjectState>| now.iter().all(|(id, s)| *s != before[id]);
         until("a's tasks go on", TIMEOUT, look, changed).await?;
         // Instance a also shows the progress of b.
         let look = async || api.cluster().await;
@@ -300,9 +304,21 @@ async fn tasks_go_on_while_another_store_is_restored_from_nothing() -> Result<()
         let metrics = b.metrics().await?;
         // Check only that these metrics exist. Their values are unknown, because a fast machine may already have read
         // all committed rows.
-        ensure!(metrics.text().contains("restore_records_per_second{"));
-        ensure!(metrics.text().contains("restore_left_seconds{"));
-        let look = async || Ok(b.metrics().await?.sum("restore_tables_total", &[]));
+        ensure!(
+            metrics
+                .text()
+                .contains("shared_state_restore_records_per_second{")
+        );
+        ensure!(
+            metrics
+                .text()
+                .contains("shared_state_restore_remaining_seconds{")
+        );
+        let look = async || {
+            Ok(b.metrics()
+                .await?
+                .sum("shared_state_restore_tables_total", &[]))
+        };
         until("b takes in tables", TIMEOUT, look, |n| *n > 0.5).await?;
         ensure!(b.log().lines_with(" restored ").is_empty());
 
@@ -310,7 +326,10 @@ async fn tasks_go_on_while_another_store_is_restored_from_nothing() -> Result<()
         b.ready().await?;
         let restored = b.metrics().await?.changelog_records_read();
         ensure!(restored >= f64::from(ROWS), "{restored} of {ROWS}");
-        let remaining = b.metrics().await?.sum("restore_remaining_records", &[]);
+        let remaining = b
+            .metrics()
+            .await?
+            .sum("shared_state_restore_remaining_records", &[]);
         ensure!(remaining < 0.5, "{remaining} remain");
         let b = b.api().await?;
         for (id, state) in &before {
@@ -336,7 +355,11 @@ async fn a_restore_that_is_killed_on_the_way_ends_right() -> Result<()> {
 
         let mut b = app.state_service("b", &FLAGS)?;
         // Kill b while the restored rows are only in memory.
-        let look = async || Ok(b.metrics().await?.sum("restore_remaining_records", &[]));
+        let look = async || {
+            Ok(b.metrics()
+                .await?
+                .sum("shared_state_restore_remaining_records", &[]))
+        };
         until("the restore is under way", TIMEOUT, look, |n| *n > 0.5).await?;
         b.kill().await?;
         // Kill b again after it has written the rows to disk, but before it has reached the end of the changelog.

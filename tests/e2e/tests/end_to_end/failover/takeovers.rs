@@ -87,7 +87,7 @@ async fn take_over(
         ensure!(apart, "an owner is its own standby: {task:?}");
     }
     let states = api.list("").await?.objects;
-    let restored = count(survivor, "restored_records_total").await?;
+    let restored = count(survivor, "shared_state_restored_records_total").await?;
     let old_fences = survivor.log().lines_with("fenced").len();
 
     if load == Load::Busy {
@@ -107,7 +107,7 @@ async fn take_over(
     }
     shared(&api, &[(survivor.name(), 12)]).await?;
     if (end, load) == (End::Killed, Load::Idle) {
-        let restored = count(survivor, "restored_records_total").await? - restored;
+        let restored = count(survivor, "shared_state_restored_records_total").await? - restored;
         ensure!(
             restored < 0.5,
             "complete standbys restored {restored} records"

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs, sync::Arc, time::Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use common::{now_ms, schema::State};
+use common::{now_ms, schema::ObjectState};
 use e2e::{Api, Application, TIMEOUT, installed, run_test, until};
 use parking_lot::Mutex;
 use reqwest::Method;
@@ -38,7 +38,11 @@ async fn post(
     Ok((answer.status().as_u16(), answer.json().await?))
 }
 
-async fn state_when(api: &Api, id: &str, wanted: impl Fn(&State) -> bool) -> Result<State> {
+async fn state_when(
+    api: &Api,
+    id: &str,
+    wanted: impl Fn(&ObjectState) -> bool,
+) -> Result<ObjectState> {
     until(
         &format!("the state of {id}"),
         TIMEOUT,
@@ -256,12 +260,12 @@ impl Sites {
     }
 
     /// Makes `site` unreachable from exactly these places, and waits until they, and only they, vote DOWN.
-    async fn cut(&self, api: &Api, site: &str, places: &[&str]) -> Result<State> {
+    async fn cut(&self, api: &Api, site: &str, places: &[&str]) -> Result<ObjectState> {
         self.unreachable.lock().retain(|path| !path.contains(site));
         self.unreachable
             .lock()
             .extend(places.iter().map(|place| format!("/{site}/{place}")));
-        let has_votes = |state: &State| {
+        let has_votes = |state: &ObjectState| {
             let down = state.votes.iter().filter(|vote| vote.verdict == "DOWN");
             down.map(|vote| vote.agent_id.as_str())
                 .eq(places.iter().copied())

@@ -89,7 +89,10 @@ async fn a_reset_waits_for_its_order_and_for_everybody_to_leave() -> Result<()> 
         );
         service.restart().await?;
         service.ready().await?;
-        let again = service.metrics().await?.sum("records_processed_total", &[]);
+        let again = service
+            .metrics()
+            .await?
+            .sum("shared_state_records_processed_total", &[]);
         ensure!(again < 0.5, "{again} reports were processed again");
         ensure!(service.terminate().await? == 0, "{}", service.end_of_log());
 
@@ -104,7 +107,10 @@ async fn a_reset_waits_for_its_order_and_for_everybody_to_leave() -> Result<()> 
         service.ready().await?;
         let api = service.api().await?;
         until("all count", TIMEOUT, || listed(&api), |n| *n == 20).await?;
-        let again = service.metrics().await?.sum("records_processed_total", &[]);
+        let again = service
+            .metrics()
+            .await?
+            .sum("shared_state_records_processed_total", &[]);
         ensure!((again - 20.0).abs() < 0.5, "{again} reports were processed");
         Ok(())
     })

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use common::avro::Encoder;
 use common::now_ms;
-use common::schema::{STATE, State};
+use common::schema::{ObjectState, STATE};
 use e2e::{Service, Topics, published, run_test, until};
 use test_servers::mail::{At, Message, Outcome};
 use test_servers::{Answer, MailCatcher, MailOptions};
@@ -42,8 +42,8 @@ impl Random {
 /// The states of all sites. The test publishes each change, as a state service does.
 struct Sites {
     topics: Topics,
-    encoder: Encoder<State>,
-    states: BTreeMap<String, State>,
+    encoder: Encoder<ObjectState>,
+    states: BTreeMap<String, ObjectState>,
     /// The attacks that have lasted longer than [`LONG_MS`]: the site, and when the attack began in ms since 1970.
     long: Vec<(String, i64)>,
 }

@@ -10,9 +10,8 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use common::schema::{
-    STATE,
+    ObjectState, STATE,
     SiteAttackVerdict::{Clear, UnderAttack},
-    State,
 };
 use e2e::{Application, Service, TIMEOUT, eventually, published, run_test, until};
 use test_servers::{MailCatcher, MailOptions, mail::Message};
@@ -140,7 +139,7 @@ async fn the_first_start_continues_where_the_first_release_stopped() -> Result<(
                 .report(&report(site, "waf-1", verdict, sequence))
                 .await?;
             let name = common::schema::Verdict::name(verdict);
-            let look = async || Ok(api.get(site).await?.map(|state: State| state.verdict));
+            let look = async || Ok(api.get(site).await?.map(|state: ObjectState| state.verdict));
             until("the verdict", TIMEOUT, look, |v| v.as_deref() == Some(name)).await
         };
         set("known.example.com", UnderAttack, 1).await?;

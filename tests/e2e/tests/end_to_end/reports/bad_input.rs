@@ -129,7 +129,9 @@ async fn each_bad_record_becomes_a_dead_letter_and_the_partition_goes_on() -> Re
             ensure!(letter.topic == topics.names().reports);
             ensure!(letter.value == bad.value, "the original bytes are kept");
             ensure!(letter.key == bad.key, "the original key is kept");
-            ensure!(metrics.sum("dead_letters_total", &[("reason", bad.reason)]) >= 1.0);
+            ensure!(
+                metrics.sum("shared_state_dead_letters_total", &[("reason", bad.reason)]) >= 1.0
+            );
         }
         Ok(())
     })
@@ -163,7 +165,12 @@ async fn a_record_on_the_wrong_partition_is_sent_to_the_right_one() -> Result<()
             v.as_deref() == Some("CLEAR")
         })
         .await?;
-        ensure!(api.metrics().await?.sum("misrouted_records_total", &[]) == 1.0);
+        ensure!(
+            api.metrics()
+                .await?
+                .sum("shared_state_misrouted_records_total", &[])
+                == 1.0
+        );
         ensure!(topics.dead_letters().await?.is_empty());
         Ok(())
     })

@@ -89,7 +89,10 @@ async fn an_agent_whose_clock_jumps_is_believed_again() -> Result<()> {
         let reasons: Vec<&str> = letters.iter().map(|l| l.reason.as_str()).collect();
         ensure!(reasons == ["from-the-future"], "{reasons:?}");
         let ignored = service.metrics().await?;
-        let ignored = ignored.sum("reports_ignored_total", &[("why", "outdated")]);
+        let ignored = ignored.sum(
+            "shared_state_reports_ignored_total",
+            &[("reason", "outdated")],
+        );
         ensure!(
             (ignored - 4.0).abs() < 0.5,
             "{ignored} were outdated, not 4"

@@ -101,7 +101,7 @@ async fn audits_know_a_mute_whose_command_is_gone() -> Result<()> {
             let value = encoder.encode(&serde_json::from_value::<common::schema::MuteAgent>(mute)?)?;
             topics.produce(topic, None, Some(key.as_bytes()), Some(&value)).await?;
         }
-        let look = async || Ok(service.metrics().await?.sum("records_processed_total", &[]));
+        let look = async || Ok(service.metrics().await?.sum("shared_state_records_processed_total", &[]));
         until("the mutes are applied", TIMEOUT, look, |records| *records >= 8.0).await?;
         topics.empty(topic).await?;
 

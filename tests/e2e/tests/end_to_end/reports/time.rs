@@ -6,7 +6,6 @@ use common::{
     schema::{
         ObjectState, SITE_ATTACK_REPORT,
         SiteAttackVerdict::{self, Clear, UnderAttack},
-        State,
     },
 };
 use e2e::{Application, TIMEOUT, Topics, eventually, run_test, until};
@@ -30,7 +29,7 @@ async fn last_timestamp_ms(topics: &Topics, topic: &str) -> Result<i64> {
 }
 
 /// Waits until the site has published this number of states, and returns them.
-async fn states(topics: &Topics, count: usize) -> Result<Vec<State>> {
+async fn states(topics: &Topics, count: usize) -> Result<Vec<ObjectState>> {
     let look = async || {
         Ok(Vec::from_iter(
             topics.states_of(SITE).await?.into_iter().flatten(),

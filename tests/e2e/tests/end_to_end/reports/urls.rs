@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
-use common::schema::{SiteAttackVerdict::UnderAttack, State, urls::hide_queries};
+use common::schema::{ObjectState, SiteAttackVerdict::UnderAttack, urls::hide_queries};
 use e2e::{Api, Application, Service, TIMEOUT, run_test, until};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -26,8 +26,8 @@ async fn uptime_kuma(api: &Api, agent: &str, url: &str, is_up: bool) -> Result<(
     post(api, &format!("/v1/hooks/uptime-kuma?agent={agent}"), body).await
 }
 
-async fn has_verdict(api: &Api, url: &str, verdict: &str) -> Result<State> {
-    let has = |state: &State| state.verdict == verdict;
+async fn has_verdict(api: &Api, url: &str, verdict: &str) -> Result<ObjectState> {
+    let has = |state: &ObjectState| state.verdict == verdict;
     until(verdict, TIMEOUT, async || api.state(url).await, has).await
 }
 

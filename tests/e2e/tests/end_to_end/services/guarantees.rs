@@ -116,7 +116,10 @@ async fn a_bad_record_or_a_value_that_is_too_large_stops_nothing() -> Result<()>
         service.restart().await?;
         service.ready().await?;
         counted(&service, 2).await?;
-        let count = service.metrics().await?.sum("dead_letters_total", &[]);
+        let count = service
+            .metrics()
+            .await?
+            .sum("shared_state_dead_letters_total", &[]);
         ensure!(count == 5.0, "{count} dead letters were counted");
         let letters = topics.dead_letters().await?;
         let reasons = letters.iter().map(|letter| &*letter.reason);

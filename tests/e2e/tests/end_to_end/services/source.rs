@@ -146,7 +146,12 @@ async fn a_copy_has_its_original_time_and_a_large_record_is_a_dead_letter() -> R
             .iter()
             .map(|one| (&*one.reason, &one.topic, one.key.as_deref()));
         ensure!(found.eq([("too-large", &source, Some(&b"large"[..]))]));
-        ensure!(api.metrics().await?.sum("dead_letters_total", &[]) == 1.0);
+        ensure!(
+            api.metrics()
+                .await?
+                .sum("shared_state_dead_letters_total", &[])
+                == 1.0
+        );
 
         admin(app)?
             .delete_topics(&[&source], &AdminOptions::new())

@@ -20,7 +20,7 @@
 
 use std::collections::HashSet;
 
-use common::schema::{Cause, State};
+use common::schema::{Cause, ObjectState};
 
 use super::{Class, clock::Clock};
 use crate::model::{Change, Effect, Object, Rules};
@@ -47,7 +47,7 @@ pub struct Output {
     /// Offset of the record in its partition.
     pub offset: i64,
     /// The published state; `None` if the object was deleted.
-    pub state: Option<State>,
+    pub state: Option<ObjectState>,
 }
 
 /// The first published state that the model cannot explain.

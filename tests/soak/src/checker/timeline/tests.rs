@@ -8,7 +8,7 @@ use common::schema::{CheckFields, Evidence, SetState, SiteAttackReport, SiteAtta
 use engine::scenario::{Scenario as _, majority};
 use engine::testing::TestDriver;
 use proptest::prelude::*;
-use site_attack::SiteAttack;
+use site_attack::SiteAttackScenario;
 
 use super::*;
 use crate::{model::kind_of, random::Random};
@@ -19,7 +19,7 @@ const START_MS: i64 = 1_000_000;
 
 fn rules(forgets: bool) -> Rules {
     Rules {
-        scenario: SiteAttack::NAME.to_owned(),
+        scenario: SiteAttackScenario::NAME.to_owned(),
         freshness_ms: FRESHNESS_MS,
         max_validity_ms: 7 * 86_400_000,
         forget_after_ms: forgets.then_some(FORGET_AFTER_MS),
@@ -28,13 +28,13 @@ fn rules(forgets: bool) -> Rules {
     }
 }
 
-fn driver() -> TestDriver<SiteAttack> {
+fn driver() -> TestDriver<SiteAttackScenario> {
     let rules = majority::Rules {
         freshness: Duration::from_millis(1_000),
         quorum: 2,
         weight: vec![("a0".to_owned(), 2)],
     };
-    TestDriver::new(SiteAttack::new(rules), START_MS)
+    TestDriver::new(SiteAttackScenario::new(rules.into()), START_MS)
 }
 
 /// Records about some objects of one partition, and what the engine published because of them.
@@ -57,7 +57,7 @@ fn history(seed: u64, records: usize, forgets: bool) -> History {
     let mut inputs = BTreeMap::<String, Vec<Input>>::new();
     let mut outputs = BTreeMap::<String, Vec<Output>>::new();
     let mut published = 0;
-    let mut collect = |driver: &mut TestDriver<SiteAttack>| {
+    let mut collect = |driver: &mut TestDriver<SiteAttackScenario>| {
         for (id, state) in driver.transitions() {
             let offset = published;
             published += 1;
@@ -145,7 +145,7 @@ fn check_fields(random: &mut Random, report: &SiteAttackReport) -> CheckFields {
     }
 }
 
-fn feed(driver: &mut TestDriver<SiteAttack>, id: &str, change: &Change) {
+fn feed(driver: &mut TestDriver<SiteAttackScenario>, id: &str, change: &Change) {
     match change {
         Change::Report(report, check, _) if check.is_empty() => driver.report(id, report),
         Change::Report(report, check, _) => driver.report_check(id, report, check),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
-use common::schema::State;
+use common::schema::ObjectState;
 use e2e::{Application, Service, TIMEOUT, eventually, until};
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
@@ -172,7 +172,7 @@ async fn send_report(service: &Service, site: &str, report: Value) -> Result<()>
 }
 
 /// All states, once the service has processed the reports so far.
-async fn states(app: &Application, service: &Service) -> Result<Vec<State>> {
+async fn states(app: &Application, service: &Service) -> Result<Vec<ObjectState>> {
     service.ready().await?;
     let (topics, reports) = (app.topics()?, app.names().reports);
     let ends = topics.ends(&reports).await?;
@@ -189,7 +189,11 @@ async fn states(app: &Application, service: &Service) -> Result<Vec<State>> {
 }
 
 /// Checks that the service has these states as soon as it says that it is not behind, which a replay is until its end.
-async fn regains_states(app: &Application, service: &Service, expected: &[State]) -> Result<()> {
+async fn regains_states(
+    app: &Application,
+    service: &Service,
+    expected: &[ObjectState],
+) -> Result<()> {
     service.ready().await?;
     let look = async || Ok(get(service, "agents?expected=true").await?["behind_ms"].as_i64());
     let is_current = |behind_ms: &Option<i64>| behind_ms.is_some_and(|ms| ms <= 10_000);

@@ -4,9 +4,8 @@ use anyhow::{Result, ensure};
 use common::{
     now_ms,
     schema::{
-        SET_STATE, SetState,
+        ObjectState, SET_STATE, SetState,
         SiteAttackVerdict::{Clear, UnderAttack},
-        State,
     },
 };
 use e2e::{Application, TIMEOUT, eventually, run_test, until};
@@ -94,7 +93,7 @@ async fn more_partitions_change_no_state_and_lose_no_report_even_after_a_kill() 
             let previous_verdict = Some(state.verdict.clone());
             ensure!(
                 of_site
-                    == [Some(State {
+                    == [Some(ObjectState {
                         previous_verdict,
                         ..state
                     })],

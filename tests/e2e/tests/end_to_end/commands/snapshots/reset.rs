@@ -127,7 +127,7 @@ async fn a_reset_names_what_the_retention_has_taken_and_ends_its_incidents() -> 
         let look = async || states(app, &service).await;
         let after = until("two objects are left", TIMEOUT, look, |all| all.len() == 2).await?;
         for (new, old) in after.iter().zip([&before[0], &before[2]]) {
-            let notes = |state: &common::schema::State| {
+            let notes = |state: &common::schema::ObjectState| {
                 let incident = state.incident.as_ref().map(|open| open.id.clone());
                 (state.version, state.verdict.clone(), state.acknowledgement.clone(), state.override_.clone(), incident)
             };
