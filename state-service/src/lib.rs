@@ -10,17 +10,23 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 mod agents;
 mod api;
+mod backtest;
 mod budget;
 mod cli;
 mod cluster;
 mod config;
+mod copier;
+mod dead_letters;
 mod hooks;
 mod incidents;
 #[doc(hidden)]
 pub mod metrics;
 mod objects;
+mod offline;
 pub mod processor;
 mod server;
+mod snapshot;
+mod verify;
 mod watch;
 
 #[cfg(feature = "site-attack")]

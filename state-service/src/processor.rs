@@ -17,12 +17,9 @@ use common::{
 use engine::{service::Service, voting::snapshot::Vocabulary};
 
 use crate::{
-    cli::{
-        CliCommand, Invocation,
-        kind::{RowConverter, StateKind, ValueConverter},
-        reject_other_scenario,
-    },
+    cli::{CliCommand, Invocation, reject_other_scenario},
     config::Common,
+    offline::kind::{RowConverter, StateKind, ValueConverter},
     server,
 };
 

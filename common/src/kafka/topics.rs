@@ -895,6 +895,12 @@ async fn wait_with_advice(
     }
 }
 
+/// The form in which manifests, exports and source positions store the id of a topic.
+#[must_use]
+pub fn topic_id_text(id: u128) -> String {
+    format!("{id:032x}")
+}
+
 fn policy(compact: bool) -> &'static str {
     if compact { "compact" } else { "delete" }
 }

@@ -18,18 +18,13 @@ use common::{
 };
 use engine::scenario::general::Scenario;
 
-use self::kind::StateKind;
-use crate::{config::Config, incidents::rules::RuleFlags, server};
+use crate::{
+    backtest, config::Config, dead_letters, incidents::rules::RuleFlags, offline::kind::StateKind,
+    server, snapshot, verify,
+};
 
-mod archived_rules;
-mod backtest;
-mod dead_letters;
 #[cfg(feature = "site-attack")]
 pub(crate) mod files;
-pub(crate) mod kind;
-mod offline;
-mod snapshot;
-mod verify;
 
 /// What the program can do instead of running the service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

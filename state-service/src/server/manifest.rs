@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
+use common::kafka::topics::topic_id_text;
 use common::{
     avro::registry::pins::PinnedSchemas,
     kafka::{
@@ -68,11 +69,6 @@ pub(crate) struct ReplayStart {
     pub(crate) topic_id: Option<String>,
     /// By partition.
     pub(crate) offsets: Vec<i64>,
-}
-
-/// A topic's id as text, because JSON has no numbers of this size.
-pub(crate) fn hex(topic_id: Option<u128>) -> Option<String> {
-    topic_id.map(|id| format!("{id:032x}"))
 }
 
 impl Manifest {
@@ -251,7 +247,11 @@ impl ManifestStore<'_> {
         manifest.scenario = Some(name.to_owned());
         if manifest.changelog_id.is_none() {
             let changelog = TopicNames::of(self.application_id).changelog;
-            manifest.changelog_id = hex(self.topic_id(&changelog).await.unwrap_or(None));
+            manifest.changelog_id = self
+                .topic_id(&changelog)
+                .await
+                .unwrap_or(None)
+                .map(topic_id_text);
         }
         if let Some(rules) = rules.cloned() {
             let (kafka, id) = (self.kafka.clone(), self.application_id.to_owned());

@@ -17,15 +17,12 @@ use engine::{
     voting::agents::signatures::Keyring,
 };
 
-use super::{
-    host::Host,
-    launcher::Launcher,
-    source_topic::{FoundSource, TopicCopier},
-};
+use super::{host::Host, launcher::Launcher, source_topic::FoundSource};
 use crate::{
     api::{context::ValueApp, values},
     cluster::Cluster,
     config::Common,
+    copier::TopicCopier,
     objects::{values::ValueService, writer::ReportsWriter},
     watch::feed::{OutputDecoder, TransitionFeed},
 };

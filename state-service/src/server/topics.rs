@@ -4,6 +4,7 @@ use std::{path::Path, time::Duration};
 
 use anyhow::bail;
 use common::avro::registry::pins::PinnedSchemas;
+use common::kafka::topics::topic_id_text;
 use common::kafka::{
     self,
     access::Operation,
@@ -22,7 +23,7 @@ use rdkafka::producer::Producer as _;
 
 use super::{
     last_copy::{Changelog, StoreOrigin},
-    manifest::{Manifest, ManifestStore, hex},
+    manifest::{Manifest, ManifestStore},
     stored_rules::StoredRules,
 };
 
@@ -149,7 +150,7 @@ impl RequiredTopics<'_> {
         manifest.began_empty = changelog != Changelog::Filled;
         let origin = StoreOrigin {
             cluster_id,
-            changelog_id: hex(changelog_id),
+            changelog_id: changelog_id.map(topic_id_text),
         };
         origin.check(stores, &self.names.changelog, changelog)?;
         // A service that does not vote cannot publish its values again.
@@ -309,7 +310,7 @@ impl RequiredTopics<'_> {
         if manifest.changelog_id.is_some() && (is_missing || found_id.is_some()) {
             let is_replaced = manifest
                 .changelog_id
-                .take_if(|id| Some(&*id) != hex(found_id).as_ref())
+                .take_if(|id| Some(&*id) != found_id.map(topic_id_text).as_ref())
                 .is_some();
             // A topic with records was restored from a backup of Kafka.
             return Ok(is_replaced && (is_missing || self.manifests().is_changelog_empty().await?));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Error, Result, ensure};
+use common::kafka::topics::topic_id_text;
 use common::{kafka::bookmark::Bookmark, schema::MutesInForce};
 use serde::{Deserialize, Serialize};
 
@@ -55,10 +56,6 @@ struct ExportedPosition {
     partition: u32,
     next_offset: i64,
     last_record: Option<Bookmark>,
-}
-
-fn hex(topic_id: u128) -> String {
-    format!("{topic_id:032x}")
 }
 
 impl ExportedPartition {
@@ -115,7 +112,7 @@ impl ExportedPartition {
                     .copied()
                     .map(u128::from_be_bytes)
                     .or(topic_id)
-                    .map(hex),
+                    .map(topic_id_text),
                 partition,
                 next_offset,
                 last_record: bookmark.and_then(|row| row.last),
@@ -152,7 +149,9 @@ impl ExportedPartition {
     /// Says which topic the positions without an id belong to.
     pub fn assume_topic(&mut self, topic_id: u128) {
         for position in &mut self.positions {
-            position.topic_id.get_or_insert_with(|| hex(topic_id));
+            position
+                .topic_id
+                .get_or_insert_with(|| topic_id_text(topic_id));
         }
     }
 
@@ -185,7 +184,7 @@ impl ExportedPartition {
     /// The partitions of the topic with this id that were read, each with the point up to which its outputs were published.
     pub fn ends(&self, topic_id: Option<u128>) -> impl Iterator<Item = (u32, ReplayEnd)> {
         let all = self.positions.iter();
-        all.filter(move |one| one.topic_id == topic_id.map(hex))
+        all.filter(move |one| one.topic_id == topic_id.map(topic_id_text))
             .map(|one| {
                 let replay = self.replay.filter(|_| one.partition == self.number);
                 let mut end = replay.unwrap_or_default();
@@ -222,7 +221,7 @@ impl ImportTarget<'_> {
     fn position(&self, partition: u32) -> Option<&ExportedPosition> {
         let reader = (partition as usize).checked_rem(self.exported.len())?;
         let mut all = self.exported[reader].positions.iter();
-        let topic_id = Some(hex(self.topic_id?));
+        let topic_id = Some(topic_id_text(self.topic_id?));
         all.find(|one| one.partition == partition && one.topic_id == topic_id)
     }
 

@@ -1,0 +1,121 @@
+//! The thresholds of one trial, and the URLs that give them to the service.
+
+use std::num::NonZeroU32;
+
+use common::schema::CheckFields;
+
+use super::{
+    levels::{Levels, Peak},
+    lines::{LineCounts, Source},
+};
+use crate::{
+    backtest::comparison::MAX_LISTED,
+    hooks::{PerSite, RequestRule, RequestThreshold},
+};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Thresholds {
+    /// `None` for that of each mapping.
+    pub(super) attackers: Option<PerSite<u8>>,
+    pub(super) requests: Option<RequestRule>,
+}
+
+impl Thresholds {
+    /// If the mappings differ, this is the highest of their thresholds.
+    pub(super) fn attackers_of(&self, site: &str, levels: &Levels) -> u8 {
+        let (_, highest) = levels.needed.unwrap_or_default();
+        self.attackers
+            .as_ref()
+            .map_or(highest, |given| given.of(site))
+    }
+
+    /// Most sites never come near a threshold, and need no replay. A sample of half the needed requests is too small in all but one of a
+    /// billion windows.
+    pub(super) fn may_be_reached_by(&self, site: &Peak, levels: &Levels) -> bool {
+        let (lowest, _) = levels.needed.unwrap_or_default();
+        let attackers = self
+            .attackers
+            .as_ref()
+            .map_or(lowest, |given| given.of(&site.object_id));
+        site.attackers >= attackers.into()
+            || self
+                .requests_at(site)
+                .is_some_and(|(peak, threshold)| 2 * peak > threshold.0.get().into())
+    }
+
+    /// The site's peak of the requests that count, and its threshold.
+    pub(super) fn requests_at(&self, site: &Peak) -> Option<(u64, RequestThreshold)> {
+        let rule = self.requests.as_ref()?;
+        let peak = if rule.counts_only_pages {
+            site.pages
+        } else {
+            site.requests
+        };
+        Some((peak, rule.threshold_of(&site.object_id)))
+    }
+
+    /// Doubles the thresholds for requests, or else those for attackers.
+    pub(super) fn doubled(&self, of_requests: bool) -> Self {
+        const TWO: NonZeroU32 = NonZeroU32::new(2).expect("it is not 0");
+        let mut higher = self.clone();
+        if let Some(rule) = higher.requests.as_mut().filter(|_| of_requests) {
+            rule.thresholds = rule.thresholds.map(|number| number.saturating_mul(TWO));
+        } else if let Some(given) = &mut higher.attackers {
+            *given = given.map(|number| number.saturating_mul(2).min(CheckFields::MAX_EVENTS));
+        }
+        higher
+    }
+
+    /// The path and the query of the hook for each kind of log. `object` is the value of `--object`.
+    pub(super) fn hooks(&self, lines: &LineCounts, object: Option<&str>) -> Vec<String> {
+        let mut hooks = Vec::new();
+        for (name, source) in &lines.sources {
+            let counts_requests = source.is_access_log || !lines.has_access_log();
+            for site in sites_in_urls(source, object) {
+                hooks.push(format!(
+                    "/v1/hooks/{name}?{}",
+                    self.query(site, counts_requests)
+                ));
+            }
+        }
+        hooks
+    }
+
+    /// With a `site`, the query names it, and has only its numbers.
+    fn query(&self, site: Option<&str>, counts_requests: bool) -> String {
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        if let Some(attackers) = &self.attackers {
+            query.append_pair("threshold", &written(attackers, site));
+        }
+        if let Some(rule) = self.requests.as_ref().filter(|_| counts_requests) {
+            let name = if rule.counts_only_pages {
+                "pages"
+            } else {
+                "requests"
+            };
+            query.append_pair(name, &written(&rule.thresholds, site));
+        }
+        query.extend_pairs(site.map(|site| ("object", site)));
+        // A query may have these characters, and people read it.
+        query.finish().replace("%2C", ",").replace("%3A", ":")
+    }
+}
+
+/// The value of `object=` in each URL of a source; `None` for the lines that name their site.
+fn sites_in_urls<'s>(source: &'s Source, object: Option<&'s str>) -> Vec<Option<&'s str>> {
+    let has_plain_url = source.names_sites || source.unnamed_sites.is_empty();
+    let unnamed = source
+        .unnamed_sites
+        .iter()
+        .take(MAX_LISTED)
+        .map(|site| Some(site.as_str()));
+    has_plain_url
+        .then_some(object)
+        .into_iter()
+        .chain(unnamed)
+        .collect()
+}
+
+fn written<T: Copy + Ord + std::fmt::Display>(numbers: &PerSite<T>, site: Option<&str>) -> String {
+    site.map_or_else(|| numbers.to_string(), |site| numbers.of(site).to_string())
+}

@@ -1,0 +1,280 @@
+//! Feeds the replays from the reports topic, or from a recording.
+
+use std::{
+    fs::File,
+    io::{self, BufReader},
+    ops::Range,
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use anyhow::{anyhow, bail, ensure};
+use common::{
+    avro::{
+        Schema, recording,
+        registry::{self, Registry},
+    },
+    kafka::{reader::READ_TIMEOUT, record::add_frame},
+    process::{
+        text::printable,
+        time::{now_ms, other_unit},
+    },
+};
+use engine::{
+    runtime::{
+        kafka::fetch::{Fetched, Fetcher, SourceRecord},
+        task::Schemas,
+    },
+    scenario::general::Scenario,
+    voting::{
+        agents::signatures::FailedCheck,
+        audit::replay::{Replay, ReplayEvent, is_tick},
+    },
+};
+use serde_json::Value;
+use tokio::runtime::Handle;
+
+use super::{
+    ReplayFactory,
+    recorded::RecordedValues,
+    sorter::{RecordedReport, ReportSorter},
+};
+use crate::offline::archived_rules;
+
+/// Number of records that are taken from librdkafka at once.
+const BATCH: usize = 1_000;
+/// Timestamps that are out of order by more than this time, in ms, are not explained by clocks and retries.
+const MAX_DISORDER_MS: i64 = 60_000;
+/// Memory for sorting a recording, in bytes. It holds about four million reports.
+const SORT_BYTES: usize = 512 << 20;
+/// The beginning of the year 2100. A recording has no clock that `--max-skew` could refer to, so this limits its times.
+const MAX_TIME_MS: i64 = 4_102_444_800_000;
+
+/// What was read, and what today's rules and the new ones have made of it.
+#[derive(Debug, Default)]
+pub(super) struct ReplayResult {
+    /// From `--since` to `--until`, in ms since 1970. If the first record is newer, the range begins there.
+    pub(super) time: Range<i64>,
+    pub(super) records: u64,
+    /// Number of records of the topic whose timestamp is in the future, or far behind that of an earlier record.
+    pub(super) misdated: u64,
+    pub(super) found: [ReplayEvent; 2],
+}
+
+impl ReplayResult {
+    fn finish<S: Scenario>(&mut self, replays: [Replay<S>; 2]) -> anyhow::Result<()> {
+        for (all, replay) in self.found.iter_mut().zip(replays) {
+            let found = replay.finish(self.time.end)?;
+            all.incidents.extend(found.incidents);
+            all.rejected += found.rejected;
+        }
+        Ok(())
+    }
+}
+
+/// Looks schemas up, and waits for the answer.
+pub(super) struct BlockingLookup<'r>(pub(super) &'r Registry);
+
+impl Schemas for BlockingLookup<'_> {
+    fn lookup(&mut self, id: u32) -> Option<Result<Arc<Schema>, String>> {
+        registry::resolve_blocking(self.0, &Handle::current(), id).ok()
+    }
+}
+
+/// Replays the reports topic from `from_ms` on, one partition after the other. A record is processed at the time of its
+/// timestamp.
+pub(super) fn topic<S: Scenario>(
+    factory: &ReplayFactory<'_, S>,
+    from_ms: i64,
+    time: Range<i64>,
+) -> anyhow::Result<ReplayResult> {
+    let application = factory.application;
+    let topic = &application.names.reports;
+    let offsets = application.open(topic)?.offsets(from_ms)?;
+    // The reports topic can have more partitions than the state. The service has forwarded their records.
+    let partitions = application
+        .open(&application.names.states)?
+        .partitions()
+        .len();
+    // The timestamp of a record whose agent's clock was ahead would move the clock of the replay. And the replay has no keys
+    // to check signatures.
+    let skipped = application.rejected(from_ms, |letter| {
+        FailedCheck::from(letter) != FailedCheck::Content
+    })?;
+    // The line about today's rules says if the archive cannot be read.
+    let mutes = archived_rules::mutes_at(application, from_ms, u32::try_from(partitions)?)
+        .unwrap_or_default();
+    // Batches take much less time than single records.
+    let mut fetcher = Fetcher::new(&application.consumer, BATCH)?;
+    let (mut read, mut first_ms) = (
+        ReplayResult {
+            time: time.clone(),
+            ..ReplayResult::default()
+        },
+        time.end,
+    );
+    let all: i64 = offsets
+        .iter()
+        .take(partitions)
+        .map(|offsets| offsets.end - offsets.start)
+        .sum();
+    let (mut pace, future_ms) = (application.pace(all), now_ms() + MAX_DISORDER_MS);
+    for (partition, offsets) in (0..)
+        .zip(offsets)
+        .take(partitions)
+        .filter(|(_, offsets)| !offsets.is_empty())
+    {
+        let mut replays = factory.replays(partition, u32::try_from(partitions)?)?;
+        if let Some(mutes) = mutes.get(partition as usize) {
+            replays
+                .iter_mut()
+                .for_each(|replay| replay.set_mutes(mutes));
+        }
+        fetcher.assign(topic, partition, offsets.start)?;
+        let (mut is_done, mut heard, mut clock_ms) = (false, Instant::now(), from_ms);
+        while !is_done {
+            ensure!(
+                heard.elapsed() < READ_TIMEOUT,
+                "partition {partition} of {topic} returns no records"
+            );
+            let batch = fetcher.next(Duration::from_millis(20));
+            for ((fetched, schema), is_copy) in batch.with_schemas().zip(batch.copies()) {
+                match fetched {
+                    Fetched::Record(of, record) if of == partition && !is_done => {
+                        let mut framed = Vec::new();
+                        let mut record = record;
+                        if let (Some(schema), Some(datum)) = (schema, record.value) {
+                            framed.extend(datum);
+                            add_frame(&mut framed, schema, &application.registry)?;
+                            record.value = Some(&framed);
+                        }
+                        if skipped.has(partition, &record) {
+                            continue;
+                        }
+                        let mut at_ms = record.timestamp_ms.unwrap_or_default();
+                        if !(clock_ms.saturating_sub(MAX_DISORDER_MS)..future_ms).contains(&at_ms) {
+                            read.misdated += u64::from(record.offset < offsets.end);
+                            at_ms = clock_ms;
+                        }
+                        clock_ms = clock_ms.max(at_ms);
+                        is_done = record.offset >= offsets.end || at_ms > time.end;
+                        for replay in replays.iter_mut().filter(|_| !is_done) {
+                            replay.feed_marked(
+                                &record,
+                                is_copy,
+                                at_ms,
+                                &mut BlockingLookup(&factory.application.registry),
+                            )?;
+                        }
+                        read.records += u64::from(!is_done && !is_tick(&record));
+                        first_ms = first_ms.min(at_ms);
+                    }
+                    Fetched::End(end) => is_done |= end.partition == partition,
+                    Fetched::Trouble(_, why) => {
+                        tracing::warn!(why, "cannot read the reports, retrying");
+                    }
+                    Fetched::Record(..) => {}
+                }
+            }
+            if batch
+                .iter()
+                .any(|fetched| matches!(fetched, Fetched::Record(..)))
+            {
+                pace.keep(read.records);
+                heard = Instant::now();
+            }
+        }
+        fetcher.unassign(topic, partition)?;
+        read.finish(replays)?;
+    }
+    read.time.start = time.start.max(first_ms);
+    Ok(read)
+}
+
+/// Replays a recording. A report is processed at the time of its observation, wherever its line is.
+pub(super) fn recording<S: Scenario>(
+    factory: &ReplayFactory<'_, S>,
+    path: &Path,
+    since_ms: Option<i64>,
+    until_ms: Option<i64>,
+) -> anyhow::Result<ReplayResult> {
+    let lines = recording::open(match path.to_str() {
+        Some("-") => Box::new(BufReader::new(io::stdin())),
+        _ => Box::new(BufReader::new(File::open(path)?)),
+    })?;
+    let registry = &factory.application.registry;
+    let [(of_today, ids), (of_new, _)] = [factory.encoder(0)?, factory.encoder(1)?];
+    let values = RecordedValues::<S::Report>::new(S::report_schema())?;
+    let mut replays = factory.replays(0, 1)?;
+    let (mut records, mut first_ms, mut last_ms) = (0, i64::MAX, i64::MIN);
+    let mut replay = |sorter: &mut ReportSorter, is_at_end| {
+        while let Some(report) = sorter.pop(is_at_end) {
+            let at_ms = report.observed_at_ms;
+            let record = SourceRecord {
+                offset: i64::try_from(records)?,
+                timestamp_ms: Some(at_ms),
+                key: Some(report.object.as_bytes()),
+                value: Some(&report.value),
+            };
+            for replay in &mut replays {
+                replay.feed(&record, at_ms, &mut BlockingLookup(registry))?;
+            }
+            (records, first_ms, last_ms) = (records + 1, first_ms.min(at_ms), at_ms);
+        }
+        anyhow::Ok(())
+    };
+    let mut sorter = ReportSorter::new(SORT_BYTES);
+    for (line, number) in lines.zip(1_u64..) {
+        let add = || {
+            let line = line?;
+            let parse = || recording::parse_line(&line).map_err(anyhow::Error::msg);
+            let Some(fields) = parse()? else {
+                return Ok(());
+            };
+            let sequence = fields.get("sequence").and_then(Value::as_i64);
+            let report = match of_today.encode(fields.into(), &|_| false, ids) {
+                Ok(report) => report,
+                Err(_) => {
+                    let fields = values.for_rust_type(parse()?.unwrap_or_default());
+                    let report = of_today.encode(fields.clone().into(), &|_| false, ids);
+                    // The new rules may accept what today's refuse.
+                    report.or_else(|_| of_new.encode(fields.into(), &|_| false, ids))?
+                }
+            };
+            let observed_at_ms = report.observed_at_ms;
+            if let Some(unit) = other_unit(observed_at_ms) {
+                bail!(
+                    "the time {observed_at_ms} seems to be in {unit}: it must be in milliseconds"
+                );
+            }
+            ensure!(
+                (0..MAX_TIME_MS).contains(&observed_at_ms),
+                "the time {observed_at_ms} is not between 1970 and 2100"
+            );
+            if until_ms.is_some_and(|until_ms| observed_at_ms > until_ms) {
+                return Ok(());
+            }
+            sorter.push(RecordedReport {
+                observed_at_ms,
+                sequence: sequence.unwrap_or_default(),
+                value: report.value.as_slice().into(),
+                object: report.object.into(),
+            })
+        };
+        // The error can quote the line.
+        add().map_err(|why| anyhow!("line {number}: {}", printable(&format!("{why:#}"))))?;
+        replay(&mut sorter, false)?;
+    }
+    replay(&mut sorter, true)?;
+    ensure!(records > 0, "the recording has no reports of this time");
+    let time =
+        since_ms.unwrap_or(first_ms).max(first_ms)..until_ms.unwrap_or(last_ms).min(MAX_TIME_MS);
+    let mut read = ReplayResult {
+        time,
+        records,
+        ..ReplayResult::default()
+    };
+    read.finish(replays)?;
+    Ok(read)
+}

@@ -1,0 +1,108 @@
+//! Asks the brokers about the source topic.
+
+use std::collections::BTreeMap;
+
+use anyhow::ensure;
+use common::kafka::topics::topic_id_text;
+use common::kafka::{self, access};
+use rdkafka::{Offset, TopicPartitionList, consumer::Consumer as _};
+
+use super::REQUEST_TIMEOUT;
+
+/// The next offset of each partition.
+pub(super) type Offsets = BTreeMap<i32, i64>;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct SourceTopic {
+    pub(super) name: String,
+    pub(super) partitions: i32,
+    /// It changes if the topic is created again.
+    pub(super) id: Option<String>,
+}
+
+impl SourceTopic {
+    pub(super) fn describe(consumer: &kafka::Consumer, name: &str) -> anyhow::Result<Self> {
+        let metadata = consumer.fetch_metadata(Some(name), REQUEST_TIMEOUT)?;
+        let partitions = metadata
+            .topics()
+            .first()
+            .map_or(0, |topic| topic.partitions().len());
+        ensure!(
+            partitions > 0,
+            "the topic does not exist, or this user may not read it"
+        );
+        let found = access::topics(consumer.client(), &[name], REQUEST_TIMEOUT)?;
+        Ok(Self {
+            name: name.to_owned(),
+            partitions: partitions.try_into()?,
+            id: found.first().and_then(|topic| topic.id).map(topic_id_text),
+        })
+    }
+
+    /// The offsets that the group of `consumer` has committed.
+    pub(super) fn committed(&self, consumer: &kafka::Consumer) -> anyhow::Result<Offsets> {
+        let all = self.all_at(Offset::Invalid)?;
+        Ok(known_offsets(
+            &consumer.committed_offsets(all, REQUEST_TIMEOUT)?,
+        ))
+    }
+
+    /// The offset after the last committed record of each partition.
+    pub(super) fn ends(&self, consumer: &kafka::Consumer) -> anyhow::Result<Offsets> {
+        let ends = self.look_up(consumer, Offset::End)?;
+        ensure!(
+            ends.len() == usize::try_from(self.partitions)?,
+            "a partition of the topic has no leader"
+        );
+        Ok(ends)
+    }
+
+    /// The offset of the first record from `since_ms` on, for each partition that has one.
+    pub(super) fn offsets_since(
+        &self,
+        consumer: &kafka::Consumer,
+        since_ms: i64,
+    ) -> anyhow::Result<Offsets> {
+        self.look_up(consumer, Offset::Offset(since_ms.max(0)))
+    }
+
+    /// Kafka's client takes a time in place of an offset.
+    fn look_up(&self, consumer: &kafka::Consumer, time: Offset) -> anyhow::Result<Offsets> {
+        let found = consumer.offsets_for_times(self.all_at(time)?, REQUEST_TIMEOUT)?;
+        for partition in found.elements() {
+            partition.error()?;
+        }
+        Ok(known_offsets(&found))
+    }
+
+    fn all_at(&self, offset: Offset) -> anyhow::Result<TopicPartitionList> {
+        let mut list = TopicPartitionList::new();
+        list.add_partition_range(&self.name, 0, self.partitions - 1);
+        list.set_all_offsets(offset)?;
+        Ok(list)
+    }
+
+    pub(super) fn list_of(&self, offsets: &Offsets) -> anyhow::Result<TopicPartitionList> {
+        let mut list = TopicPartitionList::new();
+        for (partition, next) in offsets {
+            list.add_partition_offset(&self.name, *partition, Offset::Offset(*next))?;
+        }
+        Ok(list)
+    }
+}
+
+pub(super) fn known_offsets(list: &TopicPartitionList) -> Offsets {
+    let mut offsets = Offsets::new();
+    for one in list.elements() {
+        if let Offset::Offset(offset) = one.offset() {
+            offsets.insert(one.partition(), offset);
+        }
+    }
+    offsets
+}
+
+/// Have `offsets` come to the `ends` in all partitions?
+pub(super) fn has_reached(offsets: &Offsets, ends: &Offsets) -> bool {
+    let mut all = ends.iter();
+    all.all(|(partition, end)| offsets.get(partition).unwrap_or(&0) >= end)
+}
