@@ -239,12 +239,12 @@ fn is_temporary(error: &anyhow::Error) -> bool {
 /// Selects the records that an application reads as reports. `registered` has the names of all records that have a
 /// schema in its reports topic. `is_own` says that the user has given a schema.
 fn reports(application_id: &str, mut registered: Vec<String>, is_own: bool) -> Vec<String> {
-    // A service that does not vote has no commands and registers no reports. An earlier agent-sim may have registered
-    // the schema of site-attack for it.
+    // A service that does not vote has no commands and registers no reports. Its topic can still have the schema of
+    // site-attack.
     let is_assumed = is_own && !registered.iter().any(|name| is_command(name));
     // The topic also has the commands of operators. `key` and `value` come from agents that name subjects in another way.
     registered.retain(|name| !is_command(name) && !["key", "value"].contains(&name.as_str()));
-    // The first release of agent-sim registered the schema of site-attack for each application.
+    // The registry can have the schema of site-attack for any application.
     if application_id != SITE_ATTACK && (registered.len() > 1 || is_assumed) {
         registered.retain(|name| name != SITE_ATTACK_RECORD);
     }

@@ -83,21 +83,24 @@
 //! | write a service that does not vote | [`service`] |
 //! | read published states, or send commands | [`schema`] |
 //!
-//! [`runtime`] is the implementation. Authors of scenarios do not need it.
+//! These four modules are the public API. The others are the implementation, and can change with any release.
 
+pub mod testing;
+
+// Only for the programs of this workspace.
 #[doc(hidden)]
 pub mod metrics;
+#[doc(hidden)]
 pub mod runtime;
-pub mod testing;
 #[doc(hidden)]
 pub mod voting;
 
 #[doc(inline)]
-pub use {runtime::service, voting::scenario};
+pub use {common::schema, runtime::service, voting::scenario};
 
 // What scenarios and services need for their reports, settings and tests, so that they can depend on this crate and on
 // `state-service` alone. With serde's macros, add `#[serde(crate = "engine::serde")]`.
-pub use {clap, common::schema, humantime, serde};
+pub use {clap, humantime, serde};
 
 #[cfg(test)]
 mod tests;

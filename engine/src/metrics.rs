@@ -100,7 +100,6 @@ impl ResultCounts {
 }
 
 /// Counts records that the retention has deleted before they were read.
-#[doc(hidden)]
 pub fn count_deleted_records(count: u64) {
     ::metrics::counter!(DELETED_RECORDS).increment(count);
 }

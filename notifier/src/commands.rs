@@ -418,7 +418,7 @@ impl Resender {
     /// Returns the recipient, and its answer. There is no answer if nothing in the message is still true.
     async fn resend(&self, letter: DeadLetter) -> Result<(ContactPoint, Option<SendResult>)> {
         let notice = serde_json::from_slice::<Notice>(&letter.value.unwrap_or_default());
-        // Dead letters of earlier releases can have a finished mail, or a state.
+        // A dead letter can also have a finished mail, or a state.
         let notice = notice.ok().filter(|notice| !notice.covers.is_empty());
         let notice = notice.context(
             "an earlier release has stored this message, so it cannot be checked whether its alarms are over; see the page",

@@ -25,10 +25,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
-use common::process::{
-    logging,
-    shutdown::{self, Shutdown},
-};
+use common::process::{logging, shutdown};
 
 mod application;
 pub mod commands;
@@ -46,8 +43,7 @@ use application::process::run_all;
 pub use config::Config;
 use config::settings::NotifierSettings;
 
-/// The `notifier` program, which has more settings than [`Config`].
-#[doc(hidden)]
+/// The `notifier` program.
 pub fn main() -> Result<ExitCode> {
     common::process::panics::end_the_process();
     if let Some(ended) = commands::run(std::env::args_os().collect()) {
@@ -64,16 +60,6 @@ pub fn main() -> Result<ExitCode> {
         })
         .await
     })
-}
-
-/// Runs a notifier until `shutdown`. Then it finishes the current mails within 5 s, commits, and leaves its group. It
-/// returns at most 9 s after `shutdown`. A thread may still wait for Kafka then.
-///
-/// # Errors
-/// The notifier cannot start (`config` has no address of the state service, no route reports outages, an address is in use, a file cannot be read, a topic has wrong settings), or an error
-/// occurs that a retry cannot repair.
-pub async fn run(config: Config, shutdown: Shutdown) -> Result<()> {
-    run_all(NotifierSettings::of(config), shutdown).await
 }
 
 #[cfg(test)]

@@ -45,20 +45,12 @@ pub(crate) async fn serve(router: axum::Router) -> String {
 }
 
 #[tokio::test]
-async fn a_program_cannot_run_a_notifier_without_a_state_service() {
-    let args = ["notifier", "--to=a@localhost", "--listen=127.0.0.1:0"];
-    let config: Config = try_parse(args.map(Into::into).into()).unwrap();
-    let error = run(config, Shutdown::new()).await.unwrap_err();
-    assert!(error.to_string().contains("--service-url"), "{error}");
-}
-
-#[tokio::test]
 async fn a_reload_that_leaves_outages_without_a_recipient_keeps_the_old_routes() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let text = "[[routes]]\nname = 'all'\nrecipients = ['a@localhost']\n";
     std::fs::write(&file, text).unwrap();
     let args = ["notifier", "--routes", file.path().to_str().unwrap()];
-    let settings = NotifierSettings::of(try_parse(args.map(Into::into).into()).unwrap());
+    let settings: NotifierSettings = try_parse(args.map(Into::into).into()).unwrap();
     let (current, watched) = watch::channel(settings.routes().unwrap());
     let known = read_file(&settings.config);
     std::fs::write(&file, format!("{text}objects = ['shop']")).unwrap();
@@ -83,15 +75,15 @@ async fn a_routes_file_that_is_gone_is_reported() {
     let text = "[[routes]]\nname = \"all\"\nrecipients = [\"a@localhost\"]\n";
     std::fs::write(&path, text).unwrap();
     let args = ["notifier", "--routes", path.to_str().unwrap()];
-    let config: Config = try_parse(args.map(Into::into).into()).unwrap();
+    let settings: NotifierSettings = try_parse(args.map(Into::into).into()).unwrap();
     let health = Health::starting();
     health.set_ok(Component::KAFKA);
-    let (current, _watched) = watch::channel(config.routes().unwrap());
-    let known = read_file(&config);
+    let (current, _watched) = watch::channel(settings.config.routes().unwrap());
+    let known = read_file(&settings.config);
     let seen = health.clone();
     tokio::spawn(async move {
         reload_routes(
-            &NotifierSettings::of(config),
+            &settings,
             known,
             &current,
             &[health],

@@ -33,7 +33,6 @@ mod logical;
 mod nested;
 mod plain;
 pub mod put;
-#[doc(hidden)]
 pub mod recording;
 pub mod registry;
 mod resolve;
@@ -121,7 +120,6 @@ impl Schema {
     }
 
     /// The schema as JSON, with the types that it refers to.
-    #[doc(hidden)]
     #[must_use]
     pub fn text(&self) -> &str {
         &self.text
@@ -164,7 +162,6 @@ impl Schema {
     }
 
     /// The id for new records. It differs from [`Self::id`] once a registry has lost that id, and has given out another one.
-    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn written_id(&self) -> u32 {
@@ -191,8 +188,7 @@ impl Schema {
     }
 
     /// Do both schemas encode data in the same way, with the same units? `copy` may also have no units at all, because
-    /// release 0.8 has stored some schemas without their logical types.
-    #[doc(hidden)]
+    /// a pinned schema can lack its logical types.
     #[must_use]
     pub fn is_original_of(&self, copy: &Self) -> bool {
         self.form == copy.form && (self.units == copy.units || copy.units.is_none())
@@ -228,7 +224,6 @@ impl Schema {
     ///
     /// # Errors
     /// The bytes are not a datum of this schema, or JSON cannot hold one of its values.
-    #[doc(hidden)]
     pub fn read_json(&self, datum: &[u8]) -> Result<Value, AvroError> {
         let (schema, datum) = self.branch(datum);
         schema.check_whole(datum)?;
@@ -257,7 +252,6 @@ impl Schema {
     ///
     /// # Errors
     /// The bytes are not a datum of this schema.
-    #[doc(hidden)]
     pub fn to_json(&self, datum: &[u8]) -> Result<Value, AvroError> {
         // This checks the lengths in the datum, so that the library allocates no more than they say.
         self.check_size(datum)?;
@@ -410,7 +404,6 @@ impl<T: DeserializeOwned> Decoder<T> {
     ///
     /// # Errors
     /// Fails like [`Self::decode`].
-    #[doc(hidden)]
     pub fn decode_json(&self, writer: &Schema, datum: &[u8]) -> Result<Value, AvroError> {
         let (writer, datum) = writer.branch(datum);
         let mut resolved = Vec::new();

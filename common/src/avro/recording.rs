@@ -68,7 +68,6 @@ pub fn parse_line(line: &[u8]) -> Result<Option<Map<String, Value>>, String> {
 ///
 /// # Errors
 /// The file cannot be read, or has a form that is not supported.
-#[doc(hidden)]
 pub fn as_text(mut from: Input) -> io::Result<Input> {
     // Amazon Data Firehose compresses the compressed records of CloudWatch again.
     for _ in 0..2 {

@@ -48,7 +48,6 @@ impl PlannedWork {
     }
 
     /// Is the silence in force at this time, and has it lasted less than 12 hours?
-    #[doc(hidden)]
     #[must_use]
     pub fn excuses(self, at_ms: i64) -> bool {
         self.covers(at_ms) && at_ms.saturating_sub(self.from_ms) < MAX_EXCUSE_MS

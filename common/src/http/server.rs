@@ -57,7 +57,6 @@ const DRAIN_PERIOD: Duration = Duration::from_millis(100);
 static OPEN_CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
 
 /// The number of connections that all servers of this process have open.
-#[doc(hidden)]
 #[must_use]
 pub fn open_connections() -> usize {
     OPEN_CONNECTIONS.load(Ordering::Relaxed)

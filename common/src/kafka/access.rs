@@ -240,7 +240,6 @@ pub(crate) fn change_setting<C: ClientContext>(
 ///
 /// # Errors
 /// The brokers do not answer in time.
-#[doc(hidden)]
 pub fn check_settings<C: ClientContext>(
     client: &Client<C>,
     topic: &str,

@@ -1,7 +1,6 @@
 //! Creates Kafka clients with the settings of this project. Users can add any other setting of librdkafka.
 
 pub mod access;
-#[doc(hidden)]
 mod batch;
 pub mod bookmark;
 pub mod certificates;
@@ -15,7 +14,6 @@ mod reconnect;
 pub mod record;
 mod repeats;
 pub mod signature;
-#[doc(hidden)]
 pub mod tick;
 pub mod token;
 pub mod topics;

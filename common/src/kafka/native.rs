@@ -56,7 +56,6 @@ pub(super) fn leader_epoch(message: &BorrowedMessage<'_>) -> i32 {
 }
 
 /// The high watermark of a partition as of the last fetch response, `None` before the first. Sends no request.
-#[doc(hidden)]
 #[must_use]
 pub fn last_known_end(
     client: &Client<impl ClientContext>,
@@ -79,7 +78,6 @@ pub fn last_known_end(
 }
 
 /// The value of the last header with this name. rdkafka's own functions panic if the name of any header is not UTF-8.
-#[doc(hidden)]
 #[must_use]
 pub fn last_header<'m>(message: &'m BorrowedMessage<'_>, name: &str) -> Option<&'m [u8]> {
     let name = CString::new(name).ok()?;
@@ -95,7 +93,6 @@ pub fn last_header<'m>(message: &'m BorrowedMessage<'_>, name: &str) -> Option<&
 }
 
 /// The size of all headers of a record, in bytes.
-#[doc(hidden)]
 #[must_use]
 pub fn header_bytes(message: &BorrowedMessage<'_>) -> usize {
     let (mut list, mut name, mut value) = (ptr::null_mut(), ptr::null(), ptr::null());

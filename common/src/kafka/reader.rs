@@ -109,7 +109,6 @@ impl TopicReader {
 
     /// Lets [`Self::next_record`] give a frame to each value whose schema is named in a header. The reader must then be used
     /// in a tokio runtime.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_registry(mut self, registry: &Registry) -> Self {
         self.registry = Some(registry.clone());
@@ -309,7 +308,6 @@ impl TopicReader {
     }
 
     /// The last stable offset of each partition. With one writer, that is never within a transaction.
-    #[doc(hidden)]
     pub fn stable_ends(&self) -> anyhow::Result<Vec<i64>> {
         self.offsets_at(&self.consumer, Offset::End, Instant::now() + READ_TIMEOUT)
     }
@@ -387,7 +385,6 @@ impl TopicReader {
     }
 
     /// Like [`Self::next_record`], but returns what `read` takes from the message.
-    #[doc(hidden)]
     pub fn next_message<T>(
         &mut self,
         read: impl FnOnce(&BorrowedMessage<'_>) -> T,

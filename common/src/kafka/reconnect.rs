@@ -56,7 +56,6 @@ impl ConnectionCheck {
 ///
 /// After each failed connection, that recovery forgets the broker and its backoff, so a client connects up to 75 times per
 /// second. Each time, it starts a thread, reports an error, and parses the addresses that all earlier checks have added.
-#[doc(hidden)]
 #[must_use]
 pub fn without_rebootstrap(config: &ClientConfig) -> ClientConfig {
     const STRATEGY: &str = "metadata.recovery.strategy";

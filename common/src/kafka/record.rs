@@ -51,7 +51,6 @@ impl TopicRecord {
     ///
     /// # Errors
     /// The registry does not answer for ten seconds.
-    #[doc(hidden)]
     pub fn framed(message: &BorrowedMessage<'_>, registry: &Registry) -> anyhow::Result<Self> {
         let mut record = Self::of(message);
         if record.value.is_none() {
@@ -71,7 +70,6 @@ impl TopicRecord {
 ///
 /// # Errors
 /// The registry does not answer for ten seconds.
-#[doc(hidden)]
 pub fn add_frame(
     datum: &mut Vec<u8>,
     schema: SchemaRef,
@@ -146,7 +144,6 @@ impl<T: DeserializeOwned> ValueDecoder<T> {
     ///
     /// # Errors
     /// The schema is invalid, which is a bug.
-    #[doc(hidden)]
     pub fn with_fallback(schema: &str, registry: Registry) -> anyhow::Result<Self> {
         Ok(Self {
             own: Some(Schema::parse(0, schema)?),
@@ -264,7 +261,7 @@ mod tests {
             let encoder = Encoder::new(Schema::parse(id, STATE).unwrap().into());
             let value = encoder.encode(&state).unwrap();
             assert_eq!(reader.read(&value).await.as_ref(), Ok(&state));
-            // Release 0.5 ends before the added fields.
+            // A state may end before its last fields.
             let old = &value[..value.len() + 1 - ObjectState::completions(&[]).count()];
             assert_eq!(reader.read(old).await.as_ref(), Ok(&state));
             let cut = reader.read(&old[..old.len() - 1]).await;

@@ -14,7 +14,6 @@ use crate::process::config::secret::{self, Secret};
 /// Name of the header that has the signature, as 32 bytes.
 pub const HEADER: &str = "signature";
 /// [`HEADER`] for librdkafka.
-#[doc(hidden)]
 pub const C_HEADER: &CStr = c"signature";
 /// Minimum length of a key, in bytes.
 pub const MIN_KEY_BYTES: usize = 16;

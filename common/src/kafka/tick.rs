@@ -1,7 +1,7 @@
 //! How a [tick](crate::schema::TICK) is stored in the reports topic.
 //!
 //! It has no value, so that the deserializers of other consumers pass it. Its content is in a header, which our readers take for
-//! the value. Release 0.5 has the content in the value.
+//! the value.
 
 use std::ffi::CStr;
 

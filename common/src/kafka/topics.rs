@@ -28,11 +28,9 @@ use crate::kafka::{
 pub const LARGE_RECORDS: (&str, &str) = (MAX_MESSAGE_BYTES, "8388608");
 
 /// Topic setting that gives records the times of the brokers, not those of their producers' clocks.
-#[doc(hidden)]
 pub const BROKER_TIMESTAMPS: (&str, &str) = (TIMESTAMP_TYPE, "LogAppendTime");
 
 /// The number of replicas of a new topic, if the cluster has that many brokers.
-#[doc(hidden)]
 pub const REPLICAS: i32 = 3;
 
 /// The replication factor that lets the brokers choose.
@@ -514,7 +512,6 @@ impl TopicAdmin {
 
     /// Returns a warning if topics of the application have fewer replicas than new ones would get. `replication` is
     /// `--replication-factor`.
-    #[doc(hidden)]
     #[must_use]
     pub fn too_few_replicas(&self, application_id: &str, replication: i32) -> Option<String> {
         let expected = expected_replicas(replication, self.brokers.len());
@@ -538,7 +535,6 @@ impl TopicAdmin {
     ///
     /// # Errors
     /// The brokers do not answer, or this program may not change the topic. The message then has the command that does.
-    #[doc(hidden)]
     pub async fn set_broker_timestamps(&self, topic: &str) -> anyhow::Result<()> {
         let (key, wanted) = BROKER_TIMESTAMPS;
         let settings = existing_settings(&self.admin, topic, self.timeout).await?;
@@ -841,7 +837,6 @@ pub async fn wait_at_most(
 }
 
 /// Like [`wait_for`], for the topic of `--source-topic`.
-#[doc(hidden)]
 pub async fn wait_for_source(kafka: &ClientConfig, name: &str) -> anyhow::Result<()> {
     let needs = [Need::topic(name, &[Operation::Describe])];
     let advice = |_: &str| "create it, or correct --source-topic".to_owned();

@@ -79,7 +79,6 @@ impl RecordWriter {
     }
 
     /// Like [`Self::write_all`], also for keys that are not text.
-    #[doc(hidden)]
     pub async fn write_all_with_any_keys<'r, K: ToBytes + ?Sized + 'r>(
         &self,
         records: impl Iterator<Item = FutureRecord<'r, K, [u8]>>,

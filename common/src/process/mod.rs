@@ -6,9 +6,7 @@ pub mod metrics;
 pub mod output;
 pub mod panics;
 pub mod pem;
-#[doc(hidden)]
 pub mod private_files;
-#[doc(hidden)]
 pub mod recent;
 pub mod shutdown;
 pub mod text;

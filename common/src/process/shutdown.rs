@@ -65,7 +65,6 @@ pub fn on_hang_up() -> std::io::Result<impl Future<Output = ()>> {
 }
 
 /// Keeps SIGHUP from ending a service while it reads its settings, before [`on_signal`]. `systemctl reload` sends it.
-#[doc(hidden)]
 pub fn survive_hang_ups() {
     // If this fails, so does `on_signal`, which says why.
     let flag = Arc::new(AtomicBool::new(false));

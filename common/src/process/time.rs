@@ -29,7 +29,6 @@ pub fn other_unit(time: i64) -> Option<&'static str> {
 ///
 /// # Errors
 /// The text is not a duration, or has the unit `M`, which `humantime` would read as months.
-#[doc(hidden)]
 pub fn parse_duration(text: &str) -> anyhow::Result<std::time::Duration> {
     let mut units = text.split(|c: char| !c.is_alphabetic());
     anyhow::ensure!(

@@ -9,7 +9,7 @@ pub trait Command: Serialize {
     /// Position of the command's schema in [`COMMAND_SCHEMAS`].
     const INDEX: usize;
     /// The command is refused while a running instance lacks this capability.
-    const NEEDS: Capability = Capability::Overrides;
+    const NEEDS: Option<Capability> = None;
 
     /// The key of the record: the object that the command changes, unless it is for a whole partition.
     fn object_id(&self) -> &str;
@@ -28,20 +28,21 @@ pub struct IfVersion<C> {
 
 impl<C: Command> Command for IfVersion<C> {
     const INDEX: usize = C::INDEX;
-    const NEEDS: Capability = C::NEEDS;
+    const NEEDS: Option<Capability> = C::NEEDS;
 
     fn object_id(&self) -> &str {
         self.command.object_id()
     }
 }
 
-/// Declares each command with the field that is the key of its record, its schema, and the capability that it needs.
+/// Declares each command with the field that is the key of its record, and its schema. A command that the previous release lacks
+/// also `needs` a capability.
 macro_rules! commands {
-    ($($command:ident.$key:ident: $schema:ident, needs $needs:ident;)*) => {
+    ($($command:ident.$key:ident: $schema:ident $(, needs $needs:ident)?;)*) => {
         $(
             impl Command for $command {
                 const INDEX: usize = Index::$command as usize;
-                const NEEDS: Capability = Capability::$needs;
+                $(const NEEDS: Option<Capability> = Some(Capability::$needs);)?
 
                 fn object_id(&self) -> &str {
                     &self.$key
@@ -82,17 +83,17 @@ pub const UNMUTE_AGENT: &str = include_schema!("unmute-agent.avsc");
 pub const SET_PATTERN_SILENCE: &str = include_schema!("set-pattern-silence.avsc");
 
 commands! {
-    SetState.object_id: SET_STATE, needs Overrides;
-    ClearOverride.object_id: CLEAR_OVERRIDE, needs Overrides;
-    SetAcknowledgement.object_id: SET_ACKNOWLEDGEMENT, needs History;
-    ClearAcknowledgement.object_id: CLEAR_ACKNOWLEDGEMENT, needs History;
-    SetSilence.object_id: SET_SILENCE, needs History;
-    ClearSilence.object_id: CLEAR_SILENCE, needs History;
-    DeleteObject.object_id: DELETE_OBJECT, needs Overrides;
-    WithdrawVote.object_id: WITHDRAW_VOTE, needs Exclusions;
-    MuteAgent.key: MUTE_AGENT, needs Exclusions;
-    UnmuteAgent.key: UNMUTE_AGENT, needs Exclusions;
-    SetPatternSilence.key: SET_PATTERN_SILENCE, needs PatternSilences;
+    SetState.object_id: SET_STATE;
+    ClearOverride.object_id: CLEAR_OVERRIDE;
+    SetAcknowledgement.object_id: SET_ACKNOWLEDGEMENT;
+    ClearAcknowledgement.object_id: CLEAR_ACKNOWLEDGEMENT;
+    SetSilence.object_id: SET_SILENCE;
+    ClearSilence.object_id: CLEAR_SILENCE;
+    DeleteObject.object_id: DELETE_OBJECT;
+    WithdrawVote.object_id: WITHDRAW_VOTE;
+    MuteAgent.key: MUTE_AGENT;
+    UnmuteAgent.key: UNMUTE_AGENT;
+    SetPatternSilence.key: SET_PATTERN_SILENCE;
 }
 
 /// Command of an operator: set, replace or end a silence for all objects that match some patterns, on one partition.

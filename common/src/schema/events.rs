@@ -13,11 +13,8 @@ mod distinct;
 mod frequent;
 mod shares;
 
-#[doc(hidden)]
 pub use distinct::DistinctCount;
-#[doc(hidden)]
 pub use frequent::MostFrequent;
-#[doc(hidden)]
 pub use shares::{BEHIND_PROXY, ClientCounts, with_share};
 
 /// Counts below this are exact. Above it, their standard error is 9 %.
@@ -57,7 +54,6 @@ pub struct EventDetails {
     /// Is the key an address that proxies have?
     pub is_proxy: bool,
     /// Does the sender say that it asks for another client? Then it may be a proxy that we do not know.
-    #[doc(hidden)]
     pub forwards: bool,
     pub path: Option<String>,
     pub rule: Option<String>,
@@ -88,7 +84,6 @@ impl EventSummary {
     }
 
     /// Like [`Self::of`], with the share of each client, path and rule.
-    #[doc(hidden)]
     pub fn of_attacks<'e>(events: impl IntoIterator<Item = &'e EventDetails>) -> Self {
         let (mut all, mut seen) = (Self::default(), HashSet::new());
         for event in events {
@@ -101,7 +96,6 @@ impl EventSummary {
     }
 
     /// Like [`Self::of_attacks`], but the path and the rule of each event count, so that a flood from one client shows.
-    #[doc(hidden)]
     pub fn of_requests<'e>(events: impl IntoIterator<Item = &'e EventDetails>) -> Self {
         let mut all = Self::default();
         for event in events {
@@ -131,14 +125,12 @@ impl EventSummary {
     }
 
     /// The hash by which the event with this id is counted. The estimate needs only the events with the smallest hashes.
-    #[doc(hidden)]
     #[must_use]
     pub fn hash_of(id: u64) -> u32 {
         distinct::hash(&id.to_le_bytes())
     }
 
     /// Has any event had a key?
-    #[doc(hidden)]
     #[must_use]
     pub fn has_keys(&self) -> bool {
         self.keys.kept() > 0
@@ -197,7 +189,6 @@ impl EventSummary {
     }
 
     /// Like [`Self::describe`], with another word for an attacker.
-    #[doc(hidden)]
     #[must_use]
     pub fn describe_as(&self, sender: &str, time: RangeInclusive<i64>, delay_ms: i64) -> String {
         let attackers = self.keys.estimate();

@@ -24,22 +24,27 @@ use crate::avro::put;
 mod capability;
 mod check;
 mod commands;
-#[doc(hidden)]
-pub mod events;
 mod fields;
-pub mod incident;
 mod mutes;
-#[doc(hidden)]
-pub mod pattern;
 mod site_attack;
 mod state;
+
+// Only for the programs of this workspace.
+#[doc(hidden)]
+pub mod events;
+#[doc(hidden)]
+pub mod incident;
+#[doc(hidden)]
+pub mod pattern;
 #[doc(hidden)]
 pub mod urls;
+#[doc(hidden)]
+pub use {capability::Capability, check::CheckCodec};
 
-pub use capability::Capability;
-pub use check::{CheckCodec, CheckFields, InvalidCheck};
+pub use check::{CheckFields, InvalidCheck};
 pub use commands::*;
 pub use fields::{FieldValue, Fields};
+#[doc(inline)]
 pub use incident::records::{
     Event, FirstReport, INCIDENT_EVENT, INCIDENT_MESSAGE, Incident, IncidentEvent, IncidentMessage,
     Pause, Peak, Phase, RULE_FILE, RULES_IN_FORCE, RuleFile, RulesInForce, Taken,

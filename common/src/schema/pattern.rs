@@ -149,7 +149,6 @@ fn spellings(pattern: &str) -> Vec<String> {
 }
 
 /// [Hides](hide_queries) the query in a pattern. Unless `=` follows, a question mark stands for any character.
-#[doc(hidden)]
 #[must_use]
 pub fn without_query(pattern: &str) -> Cow<'_, str> {
     match query_of(pattern) {

@@ -11,7 +11,6 @@ use crate::voting::{
 ///
 /// # Panics
 /// If either number differs.
-#[doc(hidden)]
 pub fn assert_agents_for_alarm<S: Scenario>(
     flags: &[&str],
     object_id: &str,

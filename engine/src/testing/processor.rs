@@ -4,10 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::CString,
     path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicU8, Ordering},
-    },
+    sync::{Arc, atomic::AtomicU8},
 };
 
 use common::{
@@ -22,15 +19,16 @@ use crate::runtime::{
     kafka::headers::{Headers, ORIGINAL_TIME},
     service::{NamedStore, Rejected, Service, hosted},
     store::{
-        FIRST_OBJECT_LAYOUT, OBJECT, OBJECT_LAYOUT, Store, StoreResources, TIMER, digest,
-        keys::NAMED, memory::MemoryPool, row_key,
+        OBJECT, OBJECT_LAYOUT, Store, StoreResources, TIMER, digest, keys::NAMED,
+        memory::MemoryPool, row_key,
     },
     task::{
         ProcessOutcome, Schemas, Task, TaskSettings,
         clock::Tick,
         epoch::{Destination, Output},
+        hooks::TaskProcessor,
         intake::{MAX_RECORD_BYTES, RecordLimits, SourceRecord, TaskRecord},
-        processor::{Failure, Processor, Value},
+        processor::{Failure, Value},
         timers,
     },
 };
@@ -46,7 +44,7 @@ const FIRST_OF_RECORDS: u32 = 1_000;
 ///
 /// The methods panic if they are used incorrectly or if the task fails. If a test fails, the history is printed as a
 /// table.
-pub struct ProcessorDriver<P: Processor> {
+pub struct ProcessorDriver<P: TaskProcessor> {
     pub(crate) task: Task<P>,
     create: Arc<dyn Fn() -> P + Send + Sync>,
     pub(super) settings: TaskSettings,
@@ -70,7 +68,7 @@ pub struct ProcessorDriver<P: Processor> {
 }
 
 /// Prints the history if the test fails.
-impl<P: Processor> Drop for ProcessorDriver<P> {
+impl<P: TaskProcessor> Drop for ProcessorDriver<P> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", self.history());
@@ -158,7 +156,7 @@ impl<S: Service> ProcessorDriver<S> {
     }
 }
 
-impl<P: Processor> ProcessorDriver<P> {
+impl<P: TaskProcessor> ProcessorDriver<P> {
     /// Creates a driver that starts at `now_ms` (since 1970). `create` creates the processor, now and after each crash.
     #[must_use]
     pub fn of_processor(create: impl Fn() -> P + Send + Sync + 'static, now_ms: i64) -> Self {
@@ -315,7 +313,7 @@ impl<P: Processor> ProcessorDriver<P> {
         self.raw(Some(key.as_bytes()), Some(&value));
     }
 
-    /// Processes a record whose value is JSON, for a processor with [`Processor::RAW_RECORDS`].
+    /// Processes a record whose value is JSON, for a processor with [`Processor::RAW_RECORDS`](crate::service::Processor::RAW_RECORDS).
     /// [`NamedStores::open`](crate::service::NamedStores::open) has an example.
     ///
     /// # Panics
@@ -325,7 +323,7 @@ impl<P: Processor> ProcessorDriver<P> {
         self.raw(key.map(str::as_bytes), Some(&json));
     }
 
-    /// Gives the next record a header. [`Processor::RAW_RECORDS`] has an example.
+    /// Gives the next record a header. [`Processor::RAW_RECORDS`](crate::service::Processor::RAW_RECORDS) has an example.
     ///
     /// # Panics
     /// Panics if the name has a zero byte.
@@ -336,25 +334,17 @@ impl<P: Processor> ProcessorDriver<P> {
     }
 
     /// Makes the next record a copy of one that was written to a source topic at `at_ms` (since 1970).
-    /// [`Processor::RAW_RECORDS`] has an example.
+    /// [`Processor::RAW_RECORDS`](crate::service::Processor::RAW_RECORDS) has an example.
     pub fn written_at(&mut self, at_ms: i64) -> &mut Self {
         (self.headers).set_once(ORIGINAL_TIME, Some(at_ms.to_string().into()));
         self
     }
 
-    /// Simulates a rolling upgrade: while an instance of the first release is running, the task stores nothing that
-    /// this release cannot read. By default, no such instance is running.
-    pub fn run_earlier_release(&mut self, is_running: bool) {
-        self.run_release_with(if is_running {
-            FIRST_OBJECT_LAYOUT
-        } else {
-            OBJECT_LAYOUT
-        });
-    }
-
-    /// Like [`Self::run_earlier_release`], with the release that reads objects up to this layout.
-    pub fn run_release_with(&mut self, layout: u8) {
-        self.layout.store(layout, Ordering::Relaxed);
+    /// Simulates a rolling upgrade, in which the oldest instance has this layout.
+    #[cfg(test)]
+    pub(crate) fn run_release_with(&mut self, layout: u8) {
+        self.layout
+            .store(layout, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Processes a record with any key and value.

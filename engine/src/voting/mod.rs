@@ -15,15 +15,12 @@
 //! | `snapshot` | Converts rows to the lines of an export file, and back. |
 //! | [`audit`] | Replays past records, and verifies published states. |
 
-#[doc(hidden)]
 pub mod agents;
 pub mod audit;
 pub mod object;
 pub mod processor;
 mod rules;
 pub mod scenario;
-#[doc(hidden)]
 pub mod silences;
-#[doc(hidden)]
 pub mod snapshot;
 pub(crate) mod votes;

@@ -179,14 +179,6 @@ impl PatternSilences {
         }
     }
 
-    /// When the next silence begins or ends, in ms since 1970.
-    pub(crate) fn next_change_ms(&self, now_ms: i64) -> Option<i64> {
-        let times = self
-            .iter()
-            .flat_map(|one| [one.starts_at_ms, one.expires_at_ms]);
-        times.filter(|at_ms| *at_ms > now_ms).min()
-    }
-
     /// `None` if no silence for the object `key` is in force or planned at `now_ms`.
     pub(crate) fn schedule(&self, key: &[u8], now_ms: i64) -> Option<SilenceSchedule> {
         let object_id = &ParsedId::new(str::from_utf8(key).ok()?);

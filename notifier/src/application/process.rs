@@ -30,8 +30,6 @@ const ROUTES_POLL_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) async fn run_all(settings: NotifierSettings, shutdown: Shutdown) -> Result<()> {
     let applications = with_health(settings.configs());
     let (config, _) = &applications[0];
-    // A program that calls `run` may not have validated its settings.
-    config.service_address()?;
     for note in settings.notes() {
         tracing::warn!("{note}");
     }

@@ -80,18 +80,6 @@ fn application(text: &str) -> Result<ApplicationAddress, String> {
 }
 
 impl NotifierSettings {
-    /// The settings for one application, without a heartbeat.
-    pub(crate) fn of(config: Config) -> Self {
-        Self {
-            config,
-            applications: Vec::new(),
-            outage_after: OUTAGE_AFTER,
-            heartbeat_url: None,
-            heartbeat_url_file: None,
-            heartbeat_interval: Duration::MAX,
-        }
-    }
-
     /// The settings of each application. There is at least one.
     pub(crate) fn configs(&self) -> Vec<Config> {
         if self.applications.is_empty() {

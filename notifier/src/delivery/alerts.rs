@@ -28,7 +28,7 @@ pub(super) fn encode(config: &Config, to: &HttpEndpoint, notice: &Notice) -> Val
     let kept_ms = (!is_hook).then(|| notice.at_ms.saturating_add(KEPT_MS));
     let mut alerts = Vec::new();
     for item in &notice.items {
-        // A notice of an earlier release has no `alert`.
+        // A stored notice can lack `alert`.
         let alert = item
             .alert
             .clone()

@@ -28,7 +28,7 @@ pub(super) fn poll(config: &Config, access: &Access) -> watch::Receiver<AgentLis
         while let Err(error) = until_error(&config, &access, &answers, &mut has_warned).await
             && !answers.is_closed()
         {
-            // Earlier releases do not have the route.
+            // A service that does not vote has no such route.
             let status = error.downcast_ref().and_then(reqwest::Error::status);
             if status != Some(StatusCode::NOT_FOUND) && !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!("cannot read the expected agents, see --service-url: {error:#}");

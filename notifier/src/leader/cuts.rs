@@ -95,7 +95,7 @@ pub(super) enum JournalIntegrity {
 }
 
 impl JournalIntegrity {
-    /// `stored` is `None` in a journal that is empty or comes from an earlier release. `own` is what this process wrote last.
+    /// `stored` is `None` in a journal that is empty or has no such number. `own` is what this process wrote last.
     /// `is_emptied` means that an empty journal has replaced another one.
     pub(super) fn of(
         stored: Option<JournalWriter>,

@@ -107,7 +107,7 @@ impl LeaderElection {
         // With `group.protocol=consumer`, the brokers define these settings, and librdkafka refuses them.
         let by_brokers = settings.get("group.protocol") == Some("consumer");
         let own = [
-            // All members of a group must use the same strategy, and the notifiers of the first release use this one.
+            // All members of a group must use the same strategy, also during an upgrade.
             ("partition.assignment.strategy", "cooperative-sticky"),
             // The shortest timeout that brokers allow by default. Another notifier takes over from a killed one after
             // this time.

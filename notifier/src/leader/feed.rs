@@ -40,7 +40,7 @@ pub(super) fn find_in_copy(parts: &LeaderContext, stored: &mut JournalContent) -
     for (partition, next) in stored.positions.iter_mut().flatten() {
         let log = reader.partition(*partition);
         let Some(last) = stored.bookmarks.get_mut(partition) else {
-            // Release 0.3 has read the partition last. The mirror may have translated the group's offset.
+            // The journal has no bookmark, but the mirror may have translated the group's offset.
             *next = log.group_offset()?.unwrap_or(0);
             continue;
         };
@@ -67,7 +67,7 @@ pub(super) struct StatesFeed<'a> {
     pub(super) bookmarks: BTreeMap<i32, Bookmark>,
     /// Have the positions changed since the last transaction?
     pub(super) has_moved: bool,
-    /// The offsets that notifiers of the first release have committed. `Some` only at the first start, until all
+    /// The offsets that the group has committed without a journal. `Some` only at the first start, until all
     /// partitions were read to their end. The journal is not written during this time, so that an interrupted first
     /// start is repeated.
     pub(super) past: Option<Positions>,
@@ -94,7 +94,7 @@ impl<'a> StatesFeed<'a> {
             .is_none()
             .then(|| election.committed(states.partitions()));
         let mut past = past.transpose()?;
-        // If the first release has run, a partition without a committed offset is one of which it has mailed nothing.
+        // If the group has offsets, nothing was mailed of a partition without one.
         if let Some(past) = past.as_mut().filter(|past| !past.is_empty()) {
             for partition in states.partitions() {
                 past.entry(*partition).or_insert(0);
@@ -260,7 +260,7 @@ impl<'a> StatesFeed<'a> {
         let is_first = state.previous_verdict.as_ref() != Some(&state.verdict)
             && state.incident.iter().all(|open| open.pause_count == 0);
         let mailed = self.past.as_ref().map(|past| past.get(&record.partition));
-        // Notifiers of the first release have mailed everything before their committed offset.
+        // Everything before the committed offset was mailed.
         match mailed.map(|mailed| mailed.map(|offset| record.offset < *offset)) {
             None => policy.state(state, now_ms),
             Some(Some(false)) => {

@@ -17,7 +17,7 @@ use common::kafka::{
     permissions::{MissingAcls, Need},
     reader::{Positions, ReadEvent, TopicReader},
     record::TopicRecord,
-    topics::{ExistingTopic, LARGE_RECORDS, SMALL_SEGMENTS, TopicAdmin, TopicSpec},
+    topics::{ExistingTopic, LARGE_RECORDS, SMALL_SEGMENTS, TopicAdmin, TopicSpec, topic_id_text},
 };
 use rdkafka::{
     ClientConfig,
@@ -29,14 +29,13 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     config::Config,
-    policy::{
-        JournalRow, TrackedObject, outage::checkpoint::OutageCheckpoint, recipient::Recipient,
-    },
-    routing::Receiver,
+    policy::{JournalRow, TrackedObject, outage::checkpoint::OutageCheckpoint},
 };
 
-/// Version of the rows that this program writes, and the newest one that it reads. Earlier releases ignore
-/// fields that they do not know, so they can take over during an upgrade.
+mod legacy;
+
+/// Version of the rows that this program writes, and the newest one that it reads. Unknown fields are ignored,
+/// so a new field needs no new version.
 const VERSION: u32 = 1;
 /// Timeout of a request to Kafka.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -66,7 +65,7 @@ struct Versioned<T> {
     metadata: PositionsMetadata,
 }
 
-/// What is stored beside the positions. Earlier releases ignore an unknown field, while they refuse an unknown key.
+/// What is stored beside the positions. It has no row of its own, because a reader refuses an unknown key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PositionsMetadata {
     /// The id of the states topic, if it is known.
@@ -192,7 +191,7 @@ impl Journal {
                 None => rows.remove(&key),
             };
         })?;
-        let moved = remove_urls(&mut rows)?;
+        let moved = legacy::remove_urls(&mut rows)?;
         let (stored, metadata) = decode_all(rows)?;
         let journal = Self {
             topic: topic.to_owned(),
@@ -245,7 +244,7 @@ impl Journal {
 
     /// Names the writer of the next transaction.
     pub(super) fn sign(&mut self, started_ms: i64, has_stopped: bool) {
-        // An earlier release does not store the sequence number. It then starts again at the time in ms, which is
+        // A journal can lack the sequence number. It then starts again at the time in ms, which is
         // higher than any earlier number.
         let sequence = self
             .writer()
@@ -339,7 +338,7 @@ fn update_id(
         .iter()
         .find(|topic| topic.name == name)
         .and_then(|topic| topic.id);
-    let earlier = id.and_then(|id| stored.replace(format!("{id:032x}")));
+    let earlier = id.and_then(|id| stored.replace(topic_id_text(id)));
     earlier.is_some() && earlier != *stored
 }
 
@@ -391,27 +390,6 @@ pub(crate) fn read_to_end(
     Ok(())
 }
 
-/// Up to release 0.3, the key of a webhook's row has its URL, which can be a secret. Moves these rows to their addresses.
-/// Returns the records that do the same in the topic.
-fn remove_urls(rows: &mut HashMap<String, Vec<u8>>) -> Result<Vec<(String, Option<Vec<u8>>)>> {
-    let mut records = Vec::new();
-    for old_key in Vec::from_iter(rows.keys().cloned()) {
-        if let Some(to) = old_key
-            .strip_prefix(RECIPIENT)
-            .and_then(Receiver::of_stored_url)
-            && let Some(value) = rows.remove(&old_key)
-        {
-            let key = RECIPIENT.to_owned() + &to.address();
-            // Encoding the row again drops the secrets in its notice.
-            let row: Recipient = decode(&key, &value)?.row;
-            let value = encode(&row, PositionsMetadata::default())?;
-            rows.insert(key.clone(), value.clone());
-            records.extend([(key, Some(value)), (old_key, None)]);
-        }
-    }
-    Ok(records)
-}
-
 /// The content of the journal, and what is stored beside its positions.
 fn decode_all(rows: HashMap<String, Vec<u8>>) -> Result<(JournalContent, PositionsMetadata)> {
     let mut stored = JournalContent::default();
@@ -426,10 +404,7 @@ fn decode_all(rows: HashMap<String, Vec<u8>>) -> Result<(JournalContent, Positio
                 .collect();
         } else if let Some(id) = key.strip_prefix(INCIDENT) {
             let mut row: Box<TrackedObject> = decode(&key, &value)?.row;
-            // The policy writes each object again after its start.
-            for (to, _) in &mut row.told {
-                *to = Receiver::of_stored_url(to).map_or(to.clone(), |to| to.address());
-            }
+            legacy::remove_urls_from(&mut row);
             stored
                 .rows
                 .push(JournalRow::Object(id.to_owned(), Some(row)));

@@ -29,9 +29,8 @@ pub(crate) struct AgentList {
     pub agents: Vec<AgentStatus>,
     pub truncated: bool,
     pub partial: bool,
-    /// How far the slowest partition is behind, in ms; `None` if the service does not know it, or is an earlier release.
+    /// How far the slowest partition is behind, in ms; `None` if the service does not know it.
     pub behind_ms: Option<i64>,
-    /// `None` from an earlier release.
     pub alerting: Option<AlertingStatus>,
     /// Does the watchdog report an outage if too few agents are left? The notifier adds this.
     #[serde(skip)]

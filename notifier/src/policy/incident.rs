@@ -1,6 +1,6 @@
 //! The notifier's copy of an object's latest state and of its incident.
 //!
-//! The incident is the one in the state. States of earlier releases have none, so the rules of [`common::schema::incident`]
+//! The incident is the one in the state. A compacted topic can hold states without one, so the rules of [`common::schema::incident`]
 //! derive it from their verdicts.
 
 use common::{
@@ -296,7 +296,7 @@ pub(crate) fn count_votes(state: &ObjectState) -> (usize, usize) {
     (agree.count(), state.votes.len())
 }
 
-/// When the object got its verdict. States of the first release have only the time of their last change.
+/// When the object got its verdict. A stored state can have only the time of its last change.
 fn verdict_since_ms(state: &ObjectState, now_ms: i64) -> i64 {
     state.verdict_since_ms.unwrap_or(state.since_ms).min(now_ms)
 }

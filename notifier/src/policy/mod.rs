@@ -381,7 +381,7 @@ impl NotificationPolicy {
     }
 
     /// Takes a state that was published before the first start. It matters only if it is an alarm. `was_told` is true
-    /// if a notifier of the first release has mailed it.
+    /// if it is before the offset that the group has committed.
     pub(crate) fn past_state(&mut self, mut state: ObjectState, was_told: bool, now_ms: i64) {
         if Level::of(&state) != Level::Alarm {
             return drop(self.objects.remove(&state.object_id));
@@ -393,7 +393,7 @@ impl NotificationPolicy {
             .routes
             .recipients_of(RouteTarget::Object(&state.object_id))
         {
-            // The first release has mailed the first state of an object only if a route had `NEW -> ...`.
+            // Without a journal, the first state of an object was mailed only if a route had `NEW -> ...`.
             let is_mailed = state.previous_verdict.is_some()
                 || routes
                     .iter()
@@ -411,8 +411,8 @@ impl NotificationPolicy {
         self.insert(Subject::Object, state, told, now_ms);
     }
 
-    /// At the first start, call this before [`Self::state`] for each state that the first release has not mailed. If
-    /// `state` ends an unknown alarm, the first release has mailed that alarm, and compaction has removed its record.
+    /// At the first start, call this before [`Self::state`] for each state after the committed offset. If
+    /// `state` ends an unknown alarm, that alarm was mailed, and compaction has removed its record.
     pub(crate) fn past_beginning(&mut self, state: &ObjectState, now_ms: i64) {
         if !self.objects.contains_key(&state.object_id) {
             let mut alarm = state.clone();

@@ -86,7 +86,7 @@ pub(crate) struct NoticeEntry {
     pub verdict: String,
     /// Is the incident still open?
     pub is_open: bool,
-    /// When the incident began, in ms since 1970. `None` in a notice of an earlier release.
+    /// When the incident began, in ms since 1970. A stored notice can lack it.
     pub started_ms: Option<i64>,
     /// For the archive: the id of the incident, and the update in words. `None` without an incident, and for a repeat.
     pub story: Option<(String, String)>,
@@ -150,14 +150,14 @@ pub(crate) struct AlertIdentity {
     pub verdict: String,
     /// The label `severity`, and the labels of the routes.
     pub labels: BTreeMap<String, String>,
-    /// For a pager, the time that tells this alert from other alerts of the object; in ms since 1970. Release 0.3 has
-    /// used one key for all of them.
+    /// For a pager, the time that tells this alert from other alerts of the object; in ms since 1970. Without it, all
+    /// of them have one key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<i64>,
 }
 
 impl AlertIdentity {
-    /// An alert as earlier releases have sent it, without further labels. Pagers must recognise its end.
+    /// An alert of which the journal has only the verdict, and no further labels. Pagers must recognise its end.
     pub(crate) fn of(verdict: &str) -> Self {
         Self {
             verdict: verdict.to_owned(),

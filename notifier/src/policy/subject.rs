@@ -9,7 +9,7 @@ use super::{
 };
 use crate::routing::RouteTarget;
 
-/// The subject of an incident. It is stored as the optional field `agent`, which earlier releases can read. Outages and
+/// The subject of an incident. It is stored as the optional field `agent`. Outages and
 /// warnings are stored in the watchdog's checkpoint instead.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Option<Box<AgentStatus>>", into = "Option<Box<AgentStatus>>")]

@@ -61,7 +61,7 @@ pub(crate) enum Level {
 }
 
 impl Level {
-    /// The level of `state`. Undetermined states and those of the first release have no severity, so their verdict decides.
+    /// The level of `state`. If it has no severity, its verdict decides.
     pub(crate) fn of(state: &ObjectState) -> Self {
         match state.severity {
             Some(Severity::Normal) => Self::Normal,
@@ -115,11 +115,6 @@ impl Receiver {
         };
         let hash = Uuid::new_v5(&Uuid::NAMESPACE_URL, url.as_str().as_bytes());
         format!("{kind}:{hash}").into()
-    }
-
-    /// The receiver of an address that release 0.3 or an older one has stored, if that address is a whole URL.
-    pub(crate) fn of_stored_url(address: &str) -> Option<Self> {
-        address.contains("://").then(|| address.parse().ok())?
     }
 }
 

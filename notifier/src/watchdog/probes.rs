@@ -113,7 +113,6 @@ impl ApplicationProber {
         let mut alerting = None;
         let of_service = match status {
             ServiceStatus::Listed(list) => {
-                // Earlier releases lack the field.
                 alerting = AlertingStatus::deserialize(&list["alerting"]).ok();
                 let problems = alerting.as_ref().map_or(&[][..], |status| &status.problems);
                 findings = findings_of(&list, problems);
@@ -219,8 +218,7 @@ fn finding(problem: &AlertingProblem) -> Option<Finding> {
         _ if problem.blocks_alarms => return None,
         ProblemReason::ReportsLost => WarningKind::ReportsLost,
         ProblemReason::LoginRefused => WarningKind::LoginRefused,
-        // A service of release 0.7 names each silent agent.
-        ProblemReason::AgentSilent if problem.agent_id.is_none() => WarningKind::AgentSilent,
+        ProblemReason::AgentSilent => WarningKind::AgentSilent,
         ProblemReason::StaleVotes => WarningKind::StaleVotes,
         ProblemReason::TroubleMissed => WarningKind::TroubleMissed,
         ProblemReason::FewReplicas => WarningKind::FewReplicas,
@@ -259,7 +257,7 @@ fn blocking_problem(
     worst.or(stuck)
 }
 
-/// Reads an answer of `GET /v1/agents`. Its `behind_ms` is null while a partition has not started, and missing in earlier releases.
+/// Reads an answer of `GET /v1/agents`. Its `behind_ms` is null while a partition has not started.
 fn stuck_partition(list: &Value, max_lag_ms: i64) -> Option<ProbeFailure> {
     let (for_ms, detail) = match list.get("behind_ms").map(Value::as_i64) {
         Some(Some(ms)) if ms > max_lag_ms => (max_lag_ms, format!("is {} s behind", ms / 1_000)),

@@ -113,8 +113,7 @@ pub(crate) struct Fault {
 pub(crate) struct InstanceAgents {
     agents: BTreeMap<String, Agent>,
     pub(super) unknown_senders: Vec<Fault>,
-    /// `None` from an earlier release.
-    pub(super) alerting: Option<AlertingFacts>,
+    pub(super) alerting: AlertingFacts,
     partitions: BTreeSet<u32>,
     /// The partitions on which each agent is muted.
     muted_on: BTreeMap<String, BTreeSet<u32>>,
@@ -124,18 +123,12 @@ pub(crate) struct InstanceAgents {
     /// When the instance was last unable to process reports.
     interrupted_ms: i64,
     /// The time up to which all its partitions have processed their reports; `None` if that is not known.
-    #[serde(default = "never_behind")]
     complete_until_ms: Option<i64>,
 }
 
 /// A time in the future is from before the clock was set back. It is no sign of life.
 pub(super) fn unless_ahead(at_ms: Option<i64>, now_ms: i64) -> Option<i64> {
     at_ms.filter(|at_ms| *at_ms <= now_ms + MAX_LAG_MS)
-}
-
-/// Instances of earlier releases go by the wall clock.
-fn never_behind() -> Option<i64> {
-    Some(i64::MAX)
 }
 
 impl Agent {
@@ -173,7 +166,7 @@ impl InstanceAgents {
         Self {
             agents: BTreeMap::new(),
             unknown_senders: Vec::new(),
-            alerting: None,
+            alerting: AlertingFacts::default(),
             partitions: BTreeSet::new(),
             muted_on: BTreeMap::new(),
             counted_at_ms: Some(now_ms),
@@ -260,7 +253,7 @@ impl InstanceAgents {
         self.agents
             .values()
             .for_each(|agent| facts.add_heard(agent));
-        self.alerting = Some(facts);
+        self.alerting = facts;
     }
 
     /// Removes the agents that are neither `expected` nor muted.
@@ -280,9 +273,7 @@ impl InstanceAgents {
                 .extend(partitions);
         }
         self.unknown_senders.extend(other.unknown_senders);
-        self.alerting
-            .get_or_insert_default()
-            .merge(other.alerting.unwrap_or_default());
+        self.alerting.merge(other.alerting);
         self.partitions.extend(other.partitions);
         self.counted_at_ms = self.counted_at_ms.min(other.counted_at_ms);
         self.is_truncated |= other.is_truncated;
@@ -291,12 +282,6 @@ impl InstanceAgents {
         self.interrupted_ms = self.interrupted_ms.max(other.interrupted_ms);
         self.add_progress(other.complete_until_ms);
         self
-    }
-
-    fn has_roster(&self) -> bool {
-        self.alerting
-            .as_ref()
-            .is_some_and(AlertingFacts::has_roster)
     }
 
     /// The time since the last interruption for which all reports are processed.
@@ -365,7 +350,6 @@ impl AgentList {
         now_ms: i64,
     ) -> Self {
         let lacks_instance = parts.iter().any(Option::is_none);
-        let knows_all_agents = parts.iter().flatten().all(InstanceAgents::has_roster);
         let nothing = InstanceAgents::new(now_ms, 0, now_ms);
         let mut all = parts
             .into_iter()
@@ -375,7 +359,7 @@ impl AgentList {
         let behind_ms = all.complete_until_ms.map(|ms| now_ms.saturating_sub(ms));
         // In a past state, an agent can be alone only because the reports of the others still wait.
         let is_current = behind_ms.is_some_and(|ms| ms <= MAX_LAG_MS);
-        let is_planned = all.alerting.iter().any(|facts| facts.is_planned(now_ms));
+        let is_planned = all.alerting.is_planned(now_ms);
         if is_planned {
             all.interrupted_ms = now_ms;
         }
@@ -414,15 +398,11 @@ impl AgentList {
             agents: &agents,
             unknown_senders: &all.unknown_senders,
             behind_ms: behind_ms.filter(|_| !partial),
-            listening: if knows_all_agents && !partial {
-                all.listening()
-            } else {
-                0..0
-            },
-            agents_needed: rules.agents_needed.as_ref().filter(|_| knows_all_agents),
+            listening: if !partial { all.listening() } else { 0..0 },
+            agents_needed: rules.agents_needed.as_ref(),
             now_ms,
         };
-        let (alerting, roster) = all.alerting.take().unwrap_or_default().status(&application);
+        let (alerting, roster) = std::mem::take(&mut all.alerting).status(&application);
         Self {
             alerting,
             agents,

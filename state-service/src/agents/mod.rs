@@ -16,7 +16,7 @@ use std::{
 
 use common::{
     process::{recent::MAX_NAME_BYTES, time::now_ms},
-    schema::{Capability, Command},
+    schema::Command,
 };
 use engine::{
     runtime::instance::query::LocalTask,
@@ -100,7 +100,6 @@ impl AgentService {
 
     /// All agents. With `only_expected`, only those that are expected or muted.
     pub(crate) async fn list(&self, only_expected: bool) -> ObjectResult<AgentList> {
-        self.check_upgraded()?;
         let mut list = self.gather(only_expected).await?;
         if only_expected && list.needs_count() {
             // The whole list starts a count on each instance.
@@ -241,13 +240,6 @@ impl AgentService {
         self.objects
             .execute_on_all_partitions(deadline, command)
             .await
-    }
-
-    fn check_upgraded(&self) -> ObjectResult<()> {
-        if !self.objects.cluster.query.all_have(Capability::Exclusions) {
-            return Err(ObjectError::EarlierRelease);
-        }
-        Ok(())
     }
 }
 

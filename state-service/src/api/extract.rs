@@ -95,9 +95,9 @@ impl<C: Sync> FromRequestParts<C> for GatherScope {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &C) -> ApiResult<Self> {
-        let Some(version) = parts.headers.get(HOP) else {
+        if !parts.headers.contains_key(HOP) {
             return Ok(Self::Cluster);
-        };
+        }
         let partitions = parts.headers.get(PARTITIONS).map(|listed| {
             let listed = listed.to_str().unwrap_or_default();
             let partitions: Result<_, _> = listed.split(',').map(str::parse).collect();
@@ -107,7 +107,6 @@ impl<C: Sync> FromRequestParts<C> for GatherScope {
         });
         Ok(Self::Forwarded {
             partitions: partitions.transpose()?,
-            takes_short_pages: version != "1",
         })
     }
 }

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_instance_of_an_earlier_version_gives_no_answer() {
+    async fn a_failed_request_gives_no_answer() {
         let (batches, endpoint) = serve(Router::new()).await;
         assert_eq!(batches.read(&endpoint, "a").await, None);
     }

@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 /// Header of a request that another instance has forwarded. The receiver answers it itself or refuses it, but never
 /// forwards it.
 pub(crate) const HOP: HeaderName = HeaderName::from_static("x-shared-state-hop");
-/// The value of [`HOP`]. Earlier releases send 1, and would take a short page for the last one, although it has `next`.
+/// The value of [`HOP`].
 const HOP_VERSION: HeaderValue = HeaderValue::from_static("2");
 /// Header of a request that a stopping instance has passed on. If the receiver is stopping too, its answer also has this
 /// header.

@@ -22,10 +22,8 @@ pub(crate) enum GatherScope {
     Cluster,
     /// Another instance has forwarded the request.
     Forwarded {
-        /// The partitions that it expects here. Instances of release 0.1 name none, and get all of this instance.
+        /// The partitions that it expects here; `None` if it asks for all that this instance has.
         partitions: Option<BTreeSet<u32>>,
-        /// Does it understand a page that ends before its limit, although more objects follow?
-        takes_short_pages: bool,
     },
 }
 
@@ -65,7 +63,7 @@ pub(crate) async fn gather<T: DeserializeOwned>(
     };
     let deadline = Instant::now() + timeout;
     let stale = tolerance.stale;
-    if let GatherScope::Forwarded { partitions, .. } = scope {
+    if let GatherScope::Forwarded { partitions } = scope {
         let tasks = settled(cluster, partitions.as_ref(), stale, deadline).await;
         let part = read_current(cluster, tasks, stale, &read)?;
         let part =

@@ -41,11 +41,9 @@ pub(crate) struct Peers {
 #[derive(Debug, Deserialize)]
 struct PeerAnswer {
     instance: String,
-    /// The instances that the answering instance cannot reach. Empty for instances of the first release, which do not
-    /// check.
-    #[serde(default)]
+    /// The instances that the answering instance cannot reach.
     unreachable: BTreeMap<String, String>,
-    /// Releases before 0.5 do not tell their rules.
+    /// `None` if the rules are not known, as for a service that does not vote.
     rules: Option<String>,
     rules_meaning: Option<String>,
 }

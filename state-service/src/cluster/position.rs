@@ -72,12 +72,14 @@ impl CommandOutcome {
         HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static("unknown"))
     }
 
-    /// Reads what [`Self::to_header`] has written. Instances of release 0.1 do not send the header, but they answer only
-    /// after they have applied the command. So a missing header means that the command was accepted.
+    /// Reads what [`Self::to_header`] has written.
     pub(super) fn from_header(header: Option<&HeaderValue>) -> Self {
-        let Some(header) = header.filter(|header| *header != "accepted") else {
-            return Self::Accepted;
+        let Some(header) = header else {
+            return Self::Unknown;
         };
+        if header == "accepted" {
+            return Self::Accepted;
+        }
         let mut pairs = form_urlencoded::parse(header.as_bytes());
         let Some((_, why)) = pairs.find(|(name, _)| name == "rejected") else {
             return Self::Unknown;
@@ -100,7 +102,7 @@ mod tests {
             reason: Some(Reason::VersionChanged),
             detail: "größer: a\nb".to_owned(),
         };
-        // Instances of earlier releases read this text.
+        // Instances of the previous release read this text.
         assert_eq!(
             rejected.to_header(),
             "rejected=version-changed%3A+gr%C3%B6%C3%9Fer%3A+a%0Ab"
@@ -109,6 +111,6 @@ mod tests {
             let header = outcome.to_header();
             assert_eq!(CommandOutcome::from_header(Some(&header)), outcome);
         }
-        assert_eq!(CommandOutcome::from_header(None), CommandOutcome::Accepted);
+        assert_eq!(CommandOutcome::from_header(None), CommandOutcome::Unknown);
     }
 }

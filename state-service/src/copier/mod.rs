@@ -17,7 +17,7 @@ use common::{
     avro::{Encoder, registry::Registry},
     kafka::{self, record::TopicRecord, topics::TopicNames},
     process::{shutdown::Shutdown, time::now_ms},
-    schema::{Capability, DeadLetter},
+    schema::DeadLetter,
 };
 use engine::{
     runtime::{
@@ -153,14 +153,6 @@ impl TopicCopier {
         }
     }
 
-    /// An earlier release would make dead letters of positions.
-    fn writes_positions(&self) -> bool {
-        self.cluster.query.all_have(match self.objects {
-            Some(_) => Capability::CopiedReports,
-            None => Capability::ValueCommands,
-        })
-    }
-
     fn consumer_config(&self) -> ClientConfig {
         self.kafka.consumer(&self.name, &self.name)
     }
@@ -199,8 +191,7 @@ impl TopicCopier {
             }
             reader.poll_all()?;
             let first = reader.next(Instant::now() + BATCH_INTERVAL)?;
-            let needs_position = !is_stored && self.writes_positions();
-            if first.is_none() && !needs_position && *reader.next_offsets()? == committed {
+            if first.is_none() && is_stored && *reader.next_offsets()? == committed {
                 if started.elapsed() >= RETRY_INTERVAL {
                     works();
                 }
@@ -212,7 +203,8 @@ impl TopicCopier {
             fill(&mut batch, first, &mut reader)?;
             committed = reader.next_offsets()?.clone();
             position.next_offsets = stored_form(&committed);
-            is_stored = self.commit(&session, &position)?;
+            self.commit(&session, &position)?;
+            is_stored = true;
             self.count(&batch.rejections);
             history.take_if(|history| has_reached(&committed, history.ends()));
             // A commit without records does not show that the topic can be read.
@@ -274,23 +266,20 @@ impl TopicCopier {
         Ok(history)
     }
 
-    /// Commits the open transaction with `position`. Returns whether the state has got the position, and not only the group.
-    fn commit(&self, session: &Session, position: &SourcePosition) -> anyhow::Result<bool> {
+    /// Commits the open transaction with `position`.
+    fn commit(&self, session: &Session, position: &SourcePosition) -> anyhow::Result<()> {
         let producer = &session.producer;
-        let is_stored = self.writes_positions();
-        if is_stored {
-            let value = self.positions.encode(position)?;
-            let record = BaseRecord::to(&self.names.reports)
-                .partition(0)
-                .key(SourcePosition::KEY);
-            producer
-                .send(record.payload(&value))
-                .map_err(|(error, _)| error)?;
-        }
+        let value = self.positions.encode(position)?;
+        let record = BaseRecord::to(&self.names.reports)
+            .partition(0)
+            .key(SourcePosition::KEY);
+        producer
+            .send(record.payload(&value))
+            .map_err(|(error, _)| error)?;
         let offsets = session.topic.list_of(&offsets_of(position))?;
         producer.send_offsets_to_transaction(&offsets, &session.group, REQUEST_TIMEOUT)?;
         producer.commit_transaction(REQUEST_TIMEOUT)?;
-        Ok(is_stored)
+        Ok(())
     }
 
     /// Counts committed dead letters for the metrics and the watchdog.

@@ -84,8 +84,8 @@ impl TopicCopier {
 
     /// Waits until partition 0 has stored all positions that were written so far, and returns its task.
     fn await_positions(&self, is_mine: &impl Fn() -> bool) -> anyhow::Result<Option<LocalTask>> {
-        let Some(task) = self.first_task().filter(|_| self.writes_positions()) else {
-            return Ok(self.first_task());
+        let Some(task) = self.first_task() else {
+            return Ok(None);
         };
         let value = self.positions.encode(&SourcePosition::default())?;
         let mut config = self.kafka.producer(&self.name);
@@ -126,7 +126,7 @@ pub(super) fn offsets_of(position: &SourcePosition) -> Offsets {
 }
 
 /// Adds the `stored` offsets to those of the consumer group. The later one counts: the group can have lost its offsets, and
-/// an earlier release moves only the group's.
+/// an operator can move the group's.
 fn merge(
     mut position: SourcePosition,
     stored: Option<SourcePosition>,

@@ -115,9 +115,9 @@ impl ObjectService {
         Ok(receipt)
     }
 
-    /// Refuses a command that an instance of an earlier release would make a dead letter.
+    /// Refuses a command that an instance of the previous release would make a dead letter.
     fn check_available<C: Command>(&self) -> ObjectResult<()> {
-        if !self.cluster.query.all_have(C::NEEDS) {
+        if C::NEEDS.is_some_and(|capability| !self.cluster.query.all_have(capability)) {
             return Err(ObjectError::EarlierRelease);
         }
         Ok(())

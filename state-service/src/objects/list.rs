@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use common::{
     process::time::now_ms,
-    schema::{Capability, ObjectState, Severity, UNDETERMINED},
+    schema::{ObjectState, Severity, UNDETERMINED},
 };
 use engine::{
     runtime::{instance::query::LocalTask, store::IsMarked},
@@ -177,38 +177,8 @@ pub(crate) struct Page<T = ObjectState> {
 }
 
 impl ObjectService {
-    /// A page of states.
-    pub(crate) async fn list(&self, query: &ListQuery) -> ObjectResult<Page> {
-        if query.with_incident {
-            require_capability(&self.cluster, &query.scope, Capability::Incidents)?;
-        }
-        if query.scope != GatherScope::Cluster
-            || query.verdicts.0.len() < 2
-            || self.cluster.query.is_upgraded()
-        {
-            return self.states(query).await;
-        }
-        // Instances of release 0.1 understand only one verdict.
-        let mut pages = Vec::new();
-        for verdict in &query.verdicts.0 {
-            let verdicts = VerdictFilter(vec![verdict.clone()]);
-            pages.push(
-                self.states(&ListQuery {
-                    verdicts,
-                    ..query.clone()
-                })
-                .await?,
-            );
-        }
-        Ok(merge(
-            pages,
-            query.limit.unwrap_or(MAX_PAGE_SIZE).clamp(1, MAX_PAGE_SIZE),
-        ))
-    }
-
     /// A page of the objects in trouble, with the present rate of each.
     pub(crate) async fn alarms(&self, query: &ListQuery) -> ObjectResult<Page<Alarm>> {
-        require_capability(&self.cluster, &query.scope, Capability::Incidents)?;
         let scenario = &self.scenario;
         let now_ms = now_ms();
         collect(
@@ -242,7 +212,8 @@ impl ObjectService {
         Ok(page)
     }
 
-    async fn states(&self, query: &ListQuery) -> ObjectResult<Page> {
+    /// A page of states.
+    pub(crate) async fn list(&self, query: &ListQuery) -> ObjectResult<Page> {
         let index = if query.with_incident {
             Some(RowIndex::InTrouble)
         } else {
@@ -275,18 +246,6 @@ impl ObjectService {
     }
 }
 
-/// Refuses a client's request while an instance runs that would not understand it.
-pub(super) fn require_capability(
-    cluster: &Cluster,
-    scope: &GatherScope,
-    capability: Capability,
-) -> ObjectResult<()> {
-    if *scope == GatherScope::Cluster && !cluster.query.all_have(capability) {
-        return Err(ObjectError::EarlierRelease);
-    }
-    Ok(())
-}
-
 /// Merges pages with different objects. A page can be shorter than `limit`, so the result ends at the lowest `next`.
 fn merge<T: ListItem>(pages: Vec<Page<T>>, limit: usize) -> Page<T> {
     let end = pages.iter().filter_map(|page| page.next.clone()).min();
@@ -310,9 +269,6 @@ pub(crate) async fn collect<T: ListItem + DeserializeOwned>(
     index: Option<IsMarked>,
     read: impl Fn(&str, &[u8]) -> Result<Option<T>, String>,
 ) -> ObjectResult<Page<T>> {
-    if query.ids.parameters().next().is_some() {
-        require_capability(cluster, &query.scope, Capability::IdFilters)?;
-    }
     let asked = query.limit.unwrap_or(MAX_PAGE_SIZE);
     let limit = asked.clamp(
         1,
@@ -321,13 +277,7 @@ pub(crate) async fn collect<T: ListItem + DeserializeOwned>(
     let scan = PageScan {
         after: query.after.as_deref().unwrap_or_default(),
         limit,
-        max_bytes: match query.scope {
-            GatherScope::Forwarded {
-                takes_short_pages: false,
-                ..
-            } => usize::MAX,
-            _ => MAX_PAGE_ROW_BYTES,
-        },
+        max_bytes: MAX_PAGE_ROW_BYTES,
         index,
         read: |id: &str, row: &[u8]| {
             if query.ids.has(id) {

@@ -20,7 +20,7 @@ pub(crate) mod fields;
 pub(crate) mod filter;
 pub(crate) mod idn;
 pub(crate) mod ingest;
-pub(crate) mod legacy_urls;
+pub(crate) mod legacy;
 pub(crate) mod list;
 pub(crate) mod login;
 pub(crate) mod plain_list;

@@ -13,7 +13,7 @@ use std::{
 };
 
 use axum::body::Bytes;
-use common::{process::time::now_ms, schema::Capability};
+use common::process::time::now_ms;
 use engine::runtime::{
     instance::query::LocalTask,
     store::{IdDigest, OBJECT, row_key},
@@ -110,9 +110,6 @@ impl ObjectService {
         known: &[String],
         budget: &HttpBudget,
     ) -> ObjectResult<PlainList> {
-        if !self.cluster.query.all_have(Capability::PlainLists) {
-            return Err(ObjectError::EarlierRelease);
-        }
         let arrived = Instant::now();
         let parts = self.list_parts(&GatherScope::Cluster, query, false).await?;
         let digest: IdDigest = parts.iter().map(|part| part.digest).sum();
@@ -335,7 +332,7 @@ fn merge(scenario: &dyn AnyScenario, parts: &[ListPart], form: ListForm) -> Obje
     if bytes > MAX_BYTES {
         return Err(too_long());
     }
-    // An instance of an earlier release sends no ends.
+    // The parts have ends only if the form shows them.
     let entries = parts.iter().flat_map(|part| {
         let ends = part.ends_ms.iter().copied().chain(std::iter::repeat(None));
         part.ids.lines().zip(ends)

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use common::{
     avro::{Encoder, wire},
     process::time::now_ms,
-    schema::{Capability, CheckFields},
+    schema::CheckFields,
 };
 use engine::{
     runtime::task::intake::check_key,
@@ -130,9 +130,7 @@ impl ReportOrigin<'_> {
 impl ObjectService {
     /// How the events of hooks can count at present.
     pub(crate) fn event_timing(&self) -> EventTiming {
-        if self.window_schema.get().is_some()
-            && self.cluster.query.all_have(Capability::EventWindows)
-        {
+        if self.window_schema.get().is_some() {
             EventTiming::Live
         } else {
             EventTiming::Plain
@@ -188,10 +186,8 @@ impl ObjectService {
                 "the id of the object or of the agent is not UTF-8",
             ));
         }
-        if report.check.events_needed.is_some() && !self.cluster.query.all_have(Capability::Events)
-            || report.check.event_window_ms.is_some() && self.event_timing() == EventTiming::Plain
-        {
-            return Err(ObjectError::EarlierRelease);
+        if report.check.event_window_ms.is_some() && self.event_timing() == EventTiming::Plain {
+            return Err(ObjectError::ChecksNotRegistered);
         }
         if let Some(login) = origin.login.filter(|login| !login.may_report_as(agent)) {
             return Err(ObjectError::OtherAgent {

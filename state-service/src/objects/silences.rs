@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Instant};
 use common::{
     process::time::now_ms,
     schema::{
-        Capability, Override, SetPatternSilence, Silence,
+        Override, SetPatternSilence, Silence,
         pattern::{likely_mistake, without_query},
     },
 };
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ObjectError, ObjectResult, ObjectService,
-    list::{ListItem, ListQuery, Page, collect, require_capability},
+    list::{ListItem, ListQuery, Page, collect},
     scenario::AnyScenario,
 };
 use crate::cluster::{
@@ -125,7 +125,6 @@ impl ObjectService {
         scope: &GatherScope,
         tolerance: ReadTolerance,
     ) -> ObjectResult<Vec<ListedSilence>> {
-        require_capability(&self.cluster, scope, Capability::PatternSilences)?;
         let now_ms = now_ms();
         let path = format!("{SILENCES_PATH}?stale={}ms", tolerance.stale.as_millis());
         Ok(merged(
@@ -149,7 +148,6 @@ impl ObjectService {
 
     /// A page of the objects with a silence of their own, including those without a state.
     pub(crate) async fn silenced(&self, query: &ListQuery) -> ObjectResult<Page<SilencedObject>> {
-        require_capability(&self.cluster, &query.scope, Capability::PatternSilences)?;
         collect(&self.cluster, query, Some(has_silence), read_silenced).await
     }
 
@@ -158,7 +156,6 @@ impl ObjectService {
         &self,
         query: &ListQuery,
     ) -> ObjectResult<Page<OverriddenObject>> {
-        require_capability(&self.cluster, &query.scope, Capability::PatternSilences)?;
         collect(&self.cluster, query, Some(is_overridden), |id, row| {
             read_overridden(&*self.scenario, id, row)
         })

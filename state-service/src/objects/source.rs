@@ -135,9 +135,7 @@ impl ObjectService {
                 observed_at_ms: report.observed_at_ms,
                 value: report.value,
             })),
-            Err(error @ (ObjectError::ChecksNotRegistered | ObjectError::EarlierRelease)) => {
-                Err(error.into())
-            }
+            Err(error @ ObjectError::ChecksNotRegistered) => Err(error.into()),
             Err(ObjectError::TooLarge(why)) => Ok(invalid(Reason::TooLarge, why)),
             Err(why) => Ok(invalid(Reason::Malformed, why)),
         }

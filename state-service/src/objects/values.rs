@@ -2,11 +2,7 @@
 
 use std::sync::Arc;
 
-use common::{
-    avro::Encoder,
-    process::time::now_ms,
-    schema::{Capability, SetValue},
-};
+use common::{avro::Encoder, process::time::now_ms, schema::SetValue};
 use engine::service::{Service, Value as _};
 use serde_json::{Map, Value};
 
@@ -72,10 +68,6 @@ impl<S: Service> ValueService<S> {
             if S::is_published(&value) {
                 self.values.encode(&value).map_err(ObjectError::invalid)?;
             }
-        }
-        // Its processor would take the command for one of its records.
-        if !self.cluster.query.all_have(Capability::ValueCommands) {
-            return Err(ObjectError::EarlierRelease);
         }
         let command = SetValue {
             object_id,

@@ -14,7 +14,7 @@ use common::{
     http::access::Access,
     kafka::topics::TopicNames,
     process::shutdown::Shutdown,
-    schema::{DeadLetter, TICK},
+    schema::DeadLetter,
 };
 use engine::runtime::{
     instance::{
@@ -291,8 +291,6 @@ impl<A: Send + Sync + 'static> Host<A> {
         let mut options = settings.options();
         options.adapts_to_load = !self.settings.has_commit_interval();
         options.archives = layout.archive.is_ok();
-        let tick = registry.register_patiently(&self.names.reports, TICK).await;
-        options.tick_schema_id = Some(tick.id);
         // Start the instance on a thread for blocking work, because it first reads the topics with instances and plans.
         let start = move || launcher.start(instance, options);
         let instance = tokio::task::spawn_blocking(start).await??;

@@ -29,7 +29,7 @@ pub(super) enum Changelog {
     Unused,
     /// An instance without stores has begun with it when it was empty.
     BeganEmpty,
-    /// A reset, an import, a mirror or an earlier release has filled it.
+    /// Something else has filled it, such as a reset, an import or a mirror.
     Filled,
 }
 

@@ -2,7 +2,7 @@
 
 use engine::runtime::{
     instance::{Instance, InstanceOptions, InstanceSettings},
-    task::processor::Processor,
+    task::hooks::TaskProcessor,
     worker::ProcessorFactory,
 };
 
@@ -12,7 +12,7 @@ pub(crate) struct Launcher(Box<Start>);
 
 impl Launcher {
     /// `factory` creates the processor of a partition.
-    pub(crate) fn new<P: Processor>(factory: ProcessorFactory<P>) -> Self {
+    pub(crate) fn new<P: TaskProcessor>(factory: ProcessorFactory<P>) -> Self {
         Self(Box::new(|settings, options| {
             Instance::start(with_factory(settings, factory), options)
         }))

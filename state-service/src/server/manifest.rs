@@ -38,9 +38,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Manifest {
-    /// `None` if only releases before 0.5 have run, or the service does not vote.
+    /// `None` until an instance has stored it, or if the service does not vote.
     pub(crate) vocabulary: Option<Vocabulary>,
-    /// The name of the scenario or service, and its spelling of ids; `None` if only releases before 0.6 have run.
+    /// The name of the scenario or service, and its spelling of ids; `None` until an instance has stored them.
     pub(crate) scenario: Option<String>,
     pub(crate) spelling: Option<IdSpelling>,
     /// Kafka's id of the changelog, in hexadecimal. With another id, the topic was deleted.

@@ -21,14 +21,14 @@ pub(crate) struct UnfinishedReplacement {
     pub(crate) options: ImportOptions,
     #[serde(default)]
     pub(crate) previous: PreviousState,
-    /// `None` if release 0.5 has begun it.
+    /// A stored replacement can lack its plan.
     pub(crate) plan: Option<ReplacementPlan>,
     /// An export of the state that is being replaced.
     pub(crate) kept: Option<PathBuf>,
     /// Identifies the run of the command that works on it, in ms since 1970.
     #[serde(default)]
     pub(crate) run_ms: i64,
-    /// `None` if a release before 0.7 has begun it.
+    /// A stored replacement can lack these, too.
     pub(crate) old_topics: Option<OldTopics>,
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct ImportOptions {
 /// What is needed of a state after it has been overwritten.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct PreviousState {
-    /// The number of partitions of the new state; 0 if release 0.5 has not looked at the old one.
+    /// The number of partitions of the new state; 0 if it is not known.
     pub(crate) partitions: u32,
     /// How far each partition of the reports topic was processed.
     pub(crate) ends: Vec<ReplayEnd>,

@@ -30,7 +30,7 @@ use crate::{
     cluster::Cluster,
     config::{Common, Config},
     incidents::{IncidentService, archive::IncidentArchive, repair, rule_set::RuleSet, rules},
-    objects::{ObjectService, legacy_urls, scenario::AnyScenario, writer::ReportsWriter},
+    objects::{ObjectService, legacy, scenario::AnyScenario, writer::ReportsWriter},
     watch::feed::{OutputDecoder, TransitionFeed},
 };
 
@@ -177,7 +177,7 @@ fn archive_rules(
 
 /// Adds the tasks that look after agents, objects and incidents.
 fn start_duties(app: &ScenarioApp, host: &Host<ScenarioApp>, tasks: &mut JoinSet<()>) {
-    tasks.spawn(legacy_urls::run(Arc::clone(&app.objects)));
+    tasks.spawn(legacy::move_urls(Arc::clone(&app.objects)));
     tasks.spawn(monitor::run(Arc::clone(&app.agents)));
     tasks.spawn(checkpoint::run(
         Arc::clone(&app.agents),

@@ -111,7 +111,7 @@ pub(super) fn add_default_subjects(registry: &Registry, names: &TopicNames, stat
 }
 
 /// Registers a schema of reports with checks. If that fails, the service starts anyway and goes on trying, because a
-/// read-only registry that was filled for an earlier release lacks this schema. `loss` says what happens until then.
+/// read-only registry may lack this schema. `loss` says what happens until then.
 async fn register_checks(
     registry: &Registry,
     (schema, loss): (&str, &str),

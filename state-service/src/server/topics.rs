@@ -272,7 +272,7 @@ impl RequiredTopics<'_> {
     }
 
     /// Creates the incidents topic if it is missing. The inner error names missing permissions. The service runs without
-    /// them, because installations of earlier releases have not granted them.
+    /// them, and archives nothing.
     async fn archive(&self, topics: &TopicAdmin) -> anyhow::Result<Result<(), String>> {
         if !self.has_incidents {
             return Ok(Err("this service has no incidents".to_owned()));

@@ -121,7 +121,7 @@ impl ChangelogScan {
                 digest = digest.wrapping_add(digest::of_row(key, row));
                 Ok(())
             })?;
-            // A release before 0.5 writes no digest with its commits.
+            // Commits without the row of the clock have no digest.
             let is_unrefuted =
                 || ExportedPartition::of(partition, &others, Some(digest), None).is_ok();
             if !has_grown

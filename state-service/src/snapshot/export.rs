@@ -102,7 +102,7 @@ fn unexportable(why: impl std::fmt::Display) -> Unexportable {
     Unexportable(format!("{why:#}"))
 }
 
-/// What the rows mean. Releases before 0.5 wrote no manifest, so the rules of the command must then fit the archived rule file.
+/// What the rows mean. Without a manifest, the rules of the command must fit the archived rule file.
 fn stored_vocabulary<K: StateKind>(application: &FoundApp<'_>) -> Result<Option<Vocabulary>> {
     let FoundApp {
         offline,

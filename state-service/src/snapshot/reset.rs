@@ -259,7 +259,7 @@ fn write_empty_state(
         if end.until_ms == 0 {
             end.until_ms = first_ms.unwrap_or(0);
         }
-        // The manual of release 0.4 deletes the states topic after a reset with added partitions.
+        // After a reset with added partitions, the operator may have deleted the states topic.
         end.republishes |= plan.offsets.len() > partitions as usize;
     }
     changelog.finish(&ImportTarget {

@@ -3,7 +3,7 @@
 //! It works with any registry that has Confluent's REST API. A topic has records of several types, so subjects
 //! are named `<topic>-<full record name>` (TopicRecordNameStrategy).
 
-#[doc(hidden)]
+mod legacy;
 pub mod pins;
 mod plain;
 mod refill;
@@ -396,7 +396,6 @@ impl Registry {
     }
 
     /// The id of the schema with this GUID, if it is in the cache. Sends no request.
-    #[doc(hidden)]
     #[must_use]
     pub fn known_guid(&self, guid: u128) -> Option<u32> {
         self.guids.read().get(&guid).copied()
@@ -406,7 +405,6 @@ impl Registry {
     ///
     /// # Errors
     /// Fails like [`Self::resolve`]. The id in the error is 0.
-    #[doc(hidden)]
     pub async fn resolve_guid(&self, guid: u128) -> Result<u32, RegistryError> {
         if let Some(id) = self.known_guid(guid) {
             return Ok(id);

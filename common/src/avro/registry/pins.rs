@@ -44,7 +44,7 @@ impl PinnedSchema {
 #[derive(Debug, Default)]
 pub(super) struct PinState {
     /// The stored and the registered schemas. Those that were only looked up are in the client's cache.
-    schemas: PinnedSchemas,
+    pub(super) schemas: PinnedSchemas,
     /// See [`Registry::drifts`].
     drifts: BTreeMap<u32, SchemaDrift>,
     /// See [`Registry::needs_refill`].
@@ -171,30 +171,15 @@ impl Registry {
         }))
     }
 
-    /// Replaces a pinned copy without logical types by its original. Release 0.8 has pinned such copies of schemas with
-    /// references.
-    fn restore_logical_types(&self, original: Schema) {
-        let id = original.id;
-        let mut pins = self.pins.lock();
-        let pinned = pins.as_mut().and_then(|pins| pins.schemas.get_mut(&id));
-        let Some(pinned) = pinned.filter(|pinned| pinned.subject.is_none()) else {
-            return;
-        };
-        pinned.text = original.text().to_owned();
-        drop(pins);
-        self.known.write().insert(id, Arc::new(original));
-    }
-
+    /// Checks that the registry can be read.
     ///
     /// # Errors
     /// The registry does not answer, or refuses this user.
-    #[doc(hidden)]
     pub async fn check_answers(&self) -> Result<(), RegistryError> {
         self.drift(1).await.map(drop)
     }
 
     /// The ids whose last comparison has shown a difference.
-    #[doc(hidden)]
     #[must_use]
     pub fn drifts(&self) -> BTreeMap<u32, SchemaDrift> {
         let pins = self.pins.lock();
@@ -258,7 +243,6 @@ impl Registry {
     ///
     /// # Errors
     /// The registry does not answer, or refuses a schema.
-    #[doc(hidden)]
     pub async fn renew_ids(&self) -> Result<(), RegistryError> {
         let lost = self.pins.lock().as_ref().map(PinState::lost_written);
         for written in lost.unwrap_or_default() {
@@ -269,7 +253,6 @@ impl Registry {
     }
 
     /// The ids that the registry has lost, while this process writes records of the same name with ids that it knows.
-    #[doc(hidden)]
     #[must_use]
     pub fn superseded_ids(&self) -> Vec<u32> {
         let pins = self.pins.lock();

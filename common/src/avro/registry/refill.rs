@@ -19,7 +19,6 @@ const QUIET_TIME: Duration = Duration::from_secs(2);
 
 impl Registry {
     /// Has the registry lost the highest pinned id, and may it give pinned ids to new schemas?
-    #[doc(hidden)]
     #[must_use]
     pub fn needs_refill(&self) -> bool {
         let pins = self.pins.lock();

@@ -78,7 +78,7 @@ fn is_promotion(written: &Node, choice: &Node) -> bool {
     )
 }
 
-/// Conversions that the specification does not have, but that earlier releases made. Each works only for some values.
+/// Conversions that the specification does not have, but that `docs/reference/reports.md` promises. Each works only for some values.
 fn is_lenient_conversion(written: &Node, choice: &Node) -> bool {
     matches!(
         (&written.kind, &choice.kind),

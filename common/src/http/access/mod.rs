@@ -198,7 +198,6 @@ impl Access {
     ///
     /// # Errors
     /// Also fails if other machines could connect, and there is no access file.
-    #[doc(hidden)]
     pub fn for_listener(args: &AccessArgs, address: SocketAddr) -> anyhow::Result<Self> {
         ensure!(
             args.access_file.is_some() || address.ip().to_canonical().is_loopback(),

@@ -14,7 +14,6 @@ const BASIC_FLAGS: [&str; 4] = [
 
 /// If `args` have `-h`, hides all flags except those of a first start: the basic ones, the required ones, and those
 /// that the command's first two examples use.
-#[doc(hidden)]
 #[must_use]
 pub fn with_short_help(command: Command, args: &[OsString]) -> Command {
     // A user's program may define `-h` itself.

@@ -20,7 +20,6 @@ pub(super) fn split(text: &str, separator: char, is_valid: impl Fn(&str) -> bool
 /// Splits an item such as `waf-1=5m` into a name and an amount, without the spaces around them. The name may contain `=`.
 ///
 /// Returns `None` if there is no `=`, or if the text is several items with a wrong separator, such as `a=5m b=5m`.
-#[doc(hidden)]
 #[must_use]
 pub fn split_amount(item: &str) -> Option<(&str, &str)> {
     let (name, amount) = item.rsplit_once('=')?;

@@ -17,12 +17,10 @@ use toml::{
 };
 
 mod help;
-#[doc(hidden)]
 pub mod installed;
 mod list;
 mod peek;
 pub mod secret;
-#[doc(hidden)]
 pub mod validation;
 mod variables;
 

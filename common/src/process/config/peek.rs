@@ -24,7 +24,6 @@ pub fn peek(args: &[OsString], flag: &'static str, variable: &'static str) -> Op
 }
 
 /// Lets all commands of this process accept and ignore `flag`, because `main` has acted on it after [`peek`].
-#[doc(hidden)]
 pub fn accept_peeked(flag: &'static str) {
     PEEKED_FLAG.get_or_init(|| flag);
 }

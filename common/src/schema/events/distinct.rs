@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Keeps the `N` smallest hashes, in ascending order. Counts below `N` are exact; above, the standard error is 1/√N.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DistinctCount<const N: usize>(Vec<u32>);
 

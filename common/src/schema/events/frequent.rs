@@ -11,7 +11,6 @@ const ENTRY_BYTES: usize = 32;
 
 /// Counts at most `N` texts at a time. A count is never too high, and too low by at most the total of the other texts divided by `N`.
 /// That holds for any order of the texts, and after any number of merges.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MostFrequent<const N: usize>(HashMap<String, u32>);
 

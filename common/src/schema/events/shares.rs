@@ -1,7 +1,6 @@
 //! The share of each client, path and status in a summary, so that a mail can say who has sent most of the requests.
 //!
 //! Reports and stored rows have no field for shares. They follow the rules in their list, each with a label and a tab, which no rule has.
-//! So earlier releases read these rows too, and only show some shares among the rules.
 
 use serde::{Deserialize, Serialize, Serializer, ser::SerializeStruct as _};
 
@@ -10,7 +9,6 @@ use super::{
 };
 
 /// How a list of clients begins the name of those that a proxy hides.
-#[doc(hidden)]
 pub const BEHIND_PROXY: &str = "unknown clients behind";
 /// With this many counters, the share of a client is too low by less than two percentage points.
 const COUNTED_CLIENTS: usize = 50;
@@ -25,7 +23,6 @@ const REQUESTS: &str = "requests";
 const ANSWERS: &str = "answers";
 
 /// Counts the requests of each client. Hooks and `backtest` both use it, so that they name the same clients.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientCounts(MostFrequent<COUNTED_CLIENTS>);
 
@@ -54,7 +51,6 @@ impl ClientCounts {
 }
 
 /// Such as `/login (98 %)`; `None` for less than one percent.
-#[doc(hidden)]
 #[must_use]
 pub fn with_share(text: &str, count: u64, total: u64) -> Option<String> {
     let percent = (100 * count + total / 2).checked_div(total)?.min(100);
@@ -190,7 +186,7 @@ impl From<WrittenSummary> for EventSummary {
                 rules.insert(text, *count);
             }
         }
-        // An earlier release may have dropped some entries.
+        // A stored list can lack some entries.
         if shares.requests == 0 || shares.answers == 0 {
             shares = Shares::default();
         }

@@ -1,6 +1,6 @@
 //! The rules of an incident: when it begins, pauses and ends. They are pure, and get the time as an argument.
 //!
-//! The state service applies them to each decision. The notifier applies them to states of earlier releases, which have
+//! The state service applies them to each decision. The notifier applies them to stored states that have
 //! no incident. `docs/reference/incidents.md` has the rules as a table.
 
 pub(super) mod records;

@@ -165,7 +165,7 @@ pub struct RulesInForce {
 }
 
 /// A record of the incidents topic: the rule file of the [`RulesInForce`] with the same instance and time. It is a record of
-/// its own, so that earlier releases and read-only registries still have the schema of the flags.
+/// its own, so that the flags are archived even if a read-only registry lacks this schema.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleFile {
     /// Id of the instance.

@@ -90,7 +90,7 @@ pub(crate) struct Plan {
     pub(crate) checks_backup: bool,
 }
 
-/// The volumes outlast the containers, so they note their folder. Those of release 0.4 are recognised by an agent's token.
+/// The volumes outlast the containers, so they note their folder. Those without a note are recognised by an agent's token.
 pub(crate) fn check_owner(variables: &Variables, previous: &Files, folder: &str) -> Result<()> {
     let Some(access) = text(previous, "access.toml") else {
         return Ok(());

@@ -35,7 +35,7 @@ use crate::runtime::{
     },
     restore::{RestoreJob, RestoreResult},
     store::Store,
-    task::processor::Processor,
+    task::hooks::TaskProcessor,
     threads::spawn_thread,
     worker::{WorkerCommand, WorkerEvent, watchdog::Pulse},
 };
@@ -74,7 +74,7 @@ pub(super) struct ControllerThread<P> {
     _monitor: mpsc::Sender<()>,
 }
 
-impl<P: Processor> ControllerThread<P> {
+impl<P: TaskProcessor> ControllerThread<P> {
     /// Starts the other threads except the workers, reads the membership topics, and sends the first heartbeat.
     pub(super) fn new(
         settings: InstanceSettings<P>,
@@ -498,12 +498,8 @@ fn read_cluster<P>(
     let grace_beats = u32::try_from(grace_beats).unwrap_or(u32::MAX);
     let instance = &settings.identity.instance_id;
     let mut cluster = Cluster::new(instance, incarnation, settings.rules, grace_beats);
-    let mut apply = |update| cluster.on_update(update);
-    while let Err(error) = link.read_to_end(READ_TIMEOUT, &|| true, &mut apply) {
-        let error = format!("{error:#}");
-        tracing::warn!(error, "cannot read the membership topics yet, retrying");
-    }
-    tracing::debug!("read the membership topics");
+    read_to_end(&mut cluster, link);
+    refuse_older_releases(&mut cluster, link)?;
     let planned = cluster.plan().map(|plan| plan.tasks.len());
     let planned = planned.map(u32::try_from).transpose()?;
     if let Some(planned) = planned.filter(|planned| *planned != settings.partitions) {
@@ -511,6 +507,34 @@ fn read_cluster<P>(
         anyhow::bail!(grown_changelog(changelog, settings.partitions, planned));
     }
     Ok(cluster)
+}
+
+fn read_to_end(cluster: &mut Cluster, link: &mut Link) {
+    let mut apply = |update| cluster.on_update(update);
+    while let Err(error) = link.read_to_end(READ_TIMEOUT, &|| true, &mut apply) {
+        let error = format!("{error:#}");
+        tracing::warn!(error, "cannot read the membership topics yet, retrying");
+    }
+    tracing::debug!("read the membership topics");
+}
+
+/// Fails if an instance runs that is older than the previous release. A crashed instance has left the same row, so this waits for
+/// the next heartbeat.
+fn refuse_older_releases(cluster: &mut Cluster, link: &mut Link) -> anyhow::Result<()> {
+    let before = cluster.too_old();
+    let Some(beats) = before.values().map(InstanceRow::suspected_after).max() else {
+        return Ok(());
+    };
+    std::thread::sleep(link::HEARTBEAT_INTERVAL * beats);
+    read_to_end(cluster, link);
+    for (instance, row) in cluster.too_old() {
+        anyhow::ensure!(
+            before.get(&instance) == Some(&row),
+            "instance {instance} runs a release before 0.9, and a rolling upgrade works only from 0.9: stop all instances first, \
+             and then start this release"
+        );
+    }
+    Ok(())
 }
 
 fn log_leadership(change: &LeadershipChange) {

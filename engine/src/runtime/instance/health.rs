@@ -206,14 +206,9 @@ fn why_no_reads(controller: &Controller, expired_for: Duration, now: Duration) -
         ));
     }
     (expired_for > SILENT_AFTER).then(|| {
-        let advice = if controller.cluster().allows_long_leases() {
-            "check the network and the quotas of the brokers"
-        } else {
-            "instances of an older release allow only 400 ms, so upgrade them"
-        };
         format!(
             "reads are not answered, because Kafka does not confirm in time that this instance still owns its \
-             partitions: heartbeats return after {} ms; {advice}",
+             partitions: heartbeats return after {} ms; check the network and the quotas of the brokers",
             returns.delay().as_millis()
         )
     })

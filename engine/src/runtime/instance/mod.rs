@@ -28,11 +28,7 @@ use crate::{
         membership::{AssignmentRules, PlanNumber, lease::Lease, link::LeadershipChange},
         restore::RestoreResult,
         store::{DiscardReason, StoreResources, memory::MemoryShares},
-        task::{
-            TaskSettings,
-            lookup::SchemaLookup,
-            processor::{Processor, Reason},
-        },
+        task::{TaskSettings, hooks::TaskProcessor, lookup::SchemaLookup, processor::Reason},
         threads::spawn_thread,
         worker::{
             ProcessorFactory, WorkerEvent,
@@ -53,7 +49,6 @@ pub mod query;
 pub mod reset;
 mod tasks;
 #[cfg(feature = "test-instance")]
-#[doc(hidden)]
 pub mod tests;
 mod view;
 mod workers;
@@ -119,14 +114,10 @@ pub struct InstanceOptions {
     pub open_transaction_limit: Duration,
     /// Do the processors write to the archive topic? Then it must exist.
     pub archives: bool,
-    /// The id of [`common::schema::TICK`] in the registry. Without it, no ticks are written: the timers of a quiet partition
-    /// follow the wall clock, and outages are not detected.
-    pub tick_schema_id: Option<u32>,
     /// Send fewer requests under a lasting load: fetches wait for more records, and a task commits once a second unless it has
     /// outputs or a request [waits for it](Query::wait_until_applied).
     pub adapts_to_load: bool,
     /// Do records come from another topic? Then time passes only as far as [`Query::set_copied_until`] says.
-    #[doc(hidden)]
     pub awaits_copies: bool,
 }
 
@@ -137,7 +128,6 @@ impl Default for InstanceOptions {
             // is often a minute.
             open_transaction_limit: Duration::from_mins(2),
             archives: false,
-            tick_schema_id: None,
             adapts_to_load: false,
             awaits_copies: false,
         }
@@ -156,7 +146,7 @@ impl Instance {
     ///
     /// # Errors
     /// Fails if a thread or a Kafka client cannot be started.
-    pub fn start<P: Processor>(
+    pub fn start<P: TaskProcessor>(
         settings: InstanceSettings<P>,
         options: InstanceOptions,
     ) -> anyhow::Result<Self> {

@@ -25,7 +25,6 @@ pub enum RecordOutcome {
 }
 
 /// What has become of the last records of a partition.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct PartitionFates {
@@ -78,7 +77,6 @@ impl PartitionFates {
     }
 
     /// The lost records whose agent may be unknown, such as those that cannot be decoded.
-    #[doc(hidden)]
     #[must_use]
     pub fn anonymous(&self) -> &Fates {
         &self.anonymous

@@ -57,7 +57,6 @@ impl LocalTask {
     }
 
     /// What has become of the last source records.
-    #[doc(hidden)]
     #[must_use]
     pub fn fates(&self) -> PartitionFates {
         self.outcomes.fates().clone()
@@ -199,22 +198,10 @@ impl Query {
         self.states_id.clone()
     }
 
-    /// The newest layout of objects that all running instances can read.
-    #[must_use]
-    pub fn object_layout(&self) -> u8 {
-        self.layout.load(Ordering::Relaxed)
-    }
-
-    /// Has the last instance of the first release ended? Until then, objects cannot be acknowledged or silenced.
-    #[must_use]
-    pub fn is_upgraded(&self) -> bool {
-        self.all_have(Capability::History)
-    }
-
     /// Do all running instances have this capability?
     #[must_use]
     pub fn all_have(&self, capability: Capability) -> bool {
-        capability.is_in(self.object_layout())
+        capability.is_in(self.layout.load(Ordering::Relaxed))
     }
 
     /// The running tasks of this instance.
@@ -236,7 +223,6 @@ impl Query {
 
     /// Says up to which time the records of the source topic were copied, in ms since 1970. No partition is complete beyond
     /// that time. Only for an instance that [awaits copies](super::InstanceOptions::awaits_copies).
-    #[doc(hidden)]
     pub fn set_copied_until(&self, at_ms: i64) {
         self.copied.set(at_ms);
     }

@@ -62,7 +62,6 @@ pub struct ResetPlan {
     /// The transactional ids of all instances.
     transactional_ids: Vec<String>,
     /// The number of partitions in the last plan.
-    #[doc(hidden)]
     pub partitions: Option<u32>,
     /// The committed offset and the end offset of each source partition.
     pub offsets: Vec<(Option<i64>, i64)>,
@@ -105,7 +104,6 @@ pub fn survey(target: &ResetTarget) -> anyhow::Result<ResetPlan> {
 
 /// Like [`survey`], without the offsets, which Kafka withholds while the transaction of a killed instance is open. It asks for no
 /// permission to delete anything.
-#[doc(hidden)]
 pub fn survey_without_offsets(target: &ResetTarget) -> anyhow::Result<ResetPlan> {
     let id = &target.application_id;
     let names = TopicNames::of(id);
@@ -119,7 +117,6 @@ pub fn survey_without_offsets(target: &ResetTarget) -> anyhow::Result<ResetPlan>
 }
 
 /// The instances that send heartbeats. Blocks for some seconds.
-#[doc(hidden)]
 pub fn running_instances(
     kafka: &KafkaArgs,
     application_id: &str,
@@ -291,7 +288,6 @@ fn fence(kafka: &KafkaArgs, application_id: &str, ids: &[String]) -> anyhow::Res
 ///
 /// # Errors
 /// Fails if one of them is running, or if Kafka refuses.
-#[doc(hidden)]
 pub async fn fence_stopped(target: &ResetTarget, survey: &ResetPlan) -> anyhow::Result<()> {
     if !survey.active.is_empty() {
         bail!(
@@ -318,7 +314,6 @@ pub async fn fence_stopped(target: &ResetTarget, survey: &ResetPlan) -> anyhow::
 ///
 /// # Errors
 /// Kafka refuses, or does not answer.
-#[doc(hidden)]
 pub async fn begin_generation(
     target: &ResetTarget,
     survey: &ResetPlan,

@@ -17,10 +17,7 @@ use crate::{
         membership::RestoreRow,
         restore::{self, RestoreJob, RestorePhase, RestoreProgress, StoresProgress},
         store::{Store, memory::MemoryPool},
-        task::{
-            epoch::TaskEpoch,
-            processor::{Processor, Value},
-        },
+        task::{epoch::TaskEpoch, hooks::TaskProcessor, processor::Value},
         worker::{Lag, commit::CommitBarrier, watchdog::Pulse},
     },
 };
@@ -47,7 +44,7 @@ pub(super) struct LocalStores {
 impl LocalStores {
     /// Starts the restorer, and waits until it has opened the stores on disk. The leader assigns partitions by their
     /// positions.
-    pub(super) fn start<P: Processor>(
+    pub(super) fn start<P: TaskProcessor>(
         settings: &InstanceSettings<P>,
         readable: Arc<RwLock<BTreeMap<u32, LocalTask>>>,
         epochs: MemoryPool,

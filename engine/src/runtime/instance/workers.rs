@@ -23,7 +23,7 @@ use crate::runtime::{
         memory::MemoryPool,
         origin::{Origin, SourceChange},
     },
-    task::processor::Processor,
+    task::hooks::TaskProcessor,
     worker::{
         self, WorkerCommand, WorkerSettings,
         commit::{CommitBarrier, CommitSignal, LastOutputs},
@@ -62,7 +62,7 @@ pub(super) struct Workers<P> {
     pub(super) answers: Pulse,
 }
 
-impl<P: Processor> Workers<P> {
+impl<P: TaskProcessor> Workers<P> {
     pub(super) fn new(
         settings: &Arc<InstanceSettings<P>>,
         options: InstanceOptions,
@@ -92,7 +92,6 @@ impl<P: Processor> Workers<P> {
                 waiters: query.waiters.clone(),
                 rows: Some(settings.shared.rows().clone()),
                 time: TimeSettings {
-                    tick_schema_id: options.tick_schema_id,
                     complete: Arc::clone(&query.complete),
                     copied: query.copied.clone(),
                 },

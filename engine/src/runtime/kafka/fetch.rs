@@ -280,7 +280,6 @@ impl Batch<'_> {
     }
 
     /// Like [`Self::iter`], with the schema of each record whose header names it.
-    #[doc(hidden)]
     pub fn with_schemas(&self) -> impl Iterator<Item = (Fetched<'_>, Option<SchemaRef>)> {
         let each = Messages(self.messages).each();
         each.map(|message| match message.content() {
@@ -290,7 +289,6 @@ impl Batch<'_> {
     }
 
     /// For each message: has an instance forwarded or copied it?
-    #[doc(hidden)]
     pub fn copies(&self) -> impl Iterator<Item = bool> {
         Messages(self.messages).each().map(|message| {
             matches!(message.content(), Fetched::Record(..))

@@ -219,16 +219,7 @@ impl Cluster {
 
     /// The newest heartbeat of this process that was read since the last call.
     fn take_returned(&mut self) -> Option<HeartbeatEcho> {
-        let mut beat = self.returned.take()?;
-        if !self.allows_long_leases() {
-            beat.suspected_after = SUSPECTED_AFTER;
-        }
-        Some(beat)
-    }
-
-    /// Do all running instances go by [`InstanceRow::suspected_after`]?
-    pub(crate) fn allows_long_leases(&self) -> bool {
-        self.running().all(|row| row.suspected_after.is_some())
+        self.returned.take()
     }
 
     /// Is this the only instance of an application that wants no standbys?
@@ -316,11 +307,19 @@ impl Cluster {
         })
     }
 
-    /// The newest layout of objects that all running instances can read.
+    /// The lowest layout of all running instances.
     #[must_use]
     pub fn object_layout(&self) -> u8 {
         let layouts = self.running().map(|row| row.object_layout);
         layouts.fold(OBJECT_LAYOUT, u8::min)
+    }
+
+    /// The rows of the instances that are [too old](InstanceRow::is_too_old), and have not left. They may have crashed.
+    pub(crate) fn too_old(&self) -> BTreeMap<InstanceId, InstanceRow> {
+        let rows = self.members().map(|(id, row, _)| (id, row));
+        rows.filter(|(_, row)| row.status == InstanceStatus::Present && row.is_too_old())
+            .map(|(id, row)| (id.clone(), row.clone()))
+            .collect()
     }
 
     /// The rows of the instances that are present, or may come back after a crash.

@@ -26,7 +26,9 @@ impl Cluster {
         let mine = self.plan.as_ref().is_some_and(|p| p.leader == self.me);
         let version = self.plan.as_ref().map_or(0, |plan| plan.version);
         let mut able = self.members.iter().filter(|(id, member)| {
-            member.row.version >= version && self.is_heard_within(id, leader_replaced_after)
+            member.row.version >= version
+                && !member.row.is_too_old()
+                && self.is_heard_within(id, leader_replaced_after)
         });
         mine || able.next().is_some_and(|(first, _)| *first == self.me)
     }
@@ -57,6 +59,7 @@ impl Cluster {
         let able: BTreeMap<&InstanceId, &InstanceRow> = present
             .iter()
             .filter(|(_, row)| row.version <= VERSION && !row.transactional_ids.is_empty())
+            .filter(|(_, row)| !row.is_too_old())
             .map(|(id, row)| (id, *row))
             .collect();
         let members: BTreeMap<InstanceId, String> = able

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use common::schema::Capability;
 use serde::{Deserialize, Serialize};
 
 use super::{MAX_SUSPECTED_AFTER, SUSPECTED_AFTER};
-use crate::runtime::store::{FIRST_OBJECT_LAYOUT, OBJECT_LAYOUT};
+use crate::runtime::store::OBJECT_LAYOUT;
 
 /// Id of an instance; the same after a restart.
 pub type InstanceId = String;
@@ -43,22 +44,17 @@ pub struct InstanceRow {
     pub tasks: BTreeMap<u32, TaskRow>,
     /// Changelog positions of all stores of the instance, by partition.
     pub stores: BTreeMap<u32, i64>,
-    /// Progress of stores that are being restored. It is only displayed; older versions do not write it.
+    /// Progress of stores that are being restored. It is only displayed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub restores: BTreeMap<u32, RestoreRow>,
-    /// The newest layout of objects that the instance reads. The first release does not write it.
-    #[serde(default = "first_object_layout")]
+    /// Says which [capabilities](Capability) the instance has; 0 if the row does not say.
+    #[serde(default)]
     pub object_layout: u8,
     /// When the last heartbeat was sent, in ms on the clock of [`super::lease::now`]. Only its own process uses this time.
     #[serde(default)]
     pub sent_ms: u64,
-    /// Missed heartbeats after which this instance counts as absent. `None` in rows of older releases, which apply
-    /// [`SUSPECTED_AFTER`] to all instances.
+    /// Missed heartbeats after which this instance counts as absent. `None` means [`SUSPECTED_AFTER`].
     pub suspected_after: Option<u32>,
-}
-
-fn first_object_layout() -> u8 {
-    FIRST_OBJECT_LAYOUT
 }
 
 /// Progress of a store that is being restored.
@@ -138,7 +134,6 @@ pub struct PossibleWriter {
 
 impl InstanceRow {
     /// The row of a process that has just started.
-    #[doc(hidden)]
     #[must_use]
     pub fn first(incarnation: &str, transactional_ids: Vec<String>) -> Self {
         Self {
@@ -163,6 +158,11 @@ impl InstanceRow {
     pub(crate) fn suspected_after(&self) -> u32 {
         let wanted = self.suspected_after.unwrap_or(SUSPECTED_AFTER);
         wanted.clamp(SUSPECTED_AFTER, MAX_SUSPECTED_AFTER)
+    }
+
+    /// Is the instance older than the previous release? It could not read what this one writes.
+    pub(crate) fn is_too_old(&self) -> bool {
+        self.object_layout < Capability::PREVIOUS_LAYOUT
     }
 
     /// The transactional id with which this instance writes `partition`.
@@ -327,7 +327,7 @@ mod tests {
             "status":"present","transactional_ids":[],"closed_for":0,"tasks":{},"stores":{}}"#;
         let mut row = InstanceRow::read(json.as_bytes()).unwrap();
         assert!(row.restores.is_empty());
-        assert_eq!(row.object_layout, FIRST_OBJECT_LAYOUT);
+        assert_eq!(row.object_layout, 0);
         assert_eq!(row.suspected_after(), SUSPECTED_AFTER);
         let restore = RestoreRow {
             remaining: Some(9),

@@ -14,7 +14,6 @@ use super::{Context, Event, Failure, Processor, Reason, Record, Rejected, Servic
 const SET_VALUE_NAME: &str = "sharedstate.command.SetValue";
 
 /// Rejects a command that lacks a required signature. It gets the value, the signature and the time of the record.
-#[doc(hidden)]
 pub type SignatureCheck =
     Arc<dyn Fn(&[u8], Option<Signature>, i64) -> Result<(), Rejected> + Send + Sync>;
 
@@ -77,14 +76,6 @@ impl<S: Service> Processor for HostedService<S> {
         }
         task.admit_command(command.issued_at_ms)?;
         write(&mut self.service, &self.values, &command, task)
-    }
-
-    fn revisits(&self) -> bool {
-        self.service.revisits()
-    }
-
-    fn needs_revisit(&self, row: &[u8], now_ms: i64) -> bool {
-        self.service.needs_revisit(row, now_ms)
     }
 }
 

@@ -16,10 +16,14 @@
 
 use serde::{Serialize, de::DeserializeOwned};
 
+pub use crate::runtime::store::StoreError;
 pub use crate::runtime::task::{
+    epoch::Outputs,
+    objects::{Entry, Objects},
     processor::{Context, Event, Failure, Processor, Reason, Record, Rejected, Value},
     raw::RawRecord,
     stores::{NamedStore, NamedStores, StoreRows},
+    timers::Timers,
 };
 pub use common::avro::Encoder;
 

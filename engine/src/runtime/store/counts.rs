@@ -27,7 +27,6 @@ pub struct ClassChange {
 }
 
 /// Tells sets of object ids apart. It depends neither on their order, nor on how they are divided among stores.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdDigest {
     /// The number of ids.

@@ -7,11 +7,8 @@ pub const OBJECT: u8 = b'o';
 /// Prefix of the rows of named stores. They count as objects for digests and restores, but a scan of the objects ends before
 /// them. Object ids are UTF-8, and the prefix is long enough that no binary key has it by chance.
 pub(crate) const NAMED: &[u8] = b"o\xff\xff\xff\xff\xff\xff\xff\xff";
-/// The newest layout of objects that this release reads. A row uses it only if it needs to, and only while all running
-/// instances can read it (see [`Context::layout`](crate::runtime::task::processor::Context::layout)).
+/// The layout that this release announces to other instances; see [`Capability`].
 pub const OBJECT_LAYOUT: u8 = Capability::NEWEST_LAYOUT;
-/// The layout of objects that all releases read.
-pub const FIRST_OBJECT_LAYOUT: u8 = Capability::Overrides.layout();
 /// Key of the row in which a processor keeps what belongs to the whole partition. Sorts between objects and source offsets.
 pub(crate) const PROCESSOR: u8 = b'p';
 /// Prefix of the rows that hold timers. They are not in the changelog, but derived from the values (see

@@ -62,7 +62,6 @@ impl MemoryShares {
     }
 
     /// The rows, in bytes as the stores count them, that take this much memory of the process.
-    #[doc(hidden)]
     #[must_use]
     pub fn rows_in(process_bytes: usize) -> usize {
         process_bytes / TAKES_PERCENT * 100

@@ -46,7 +46,6 @@ pub mod rows;
 mod running_digest;
 mod secondary_index;
 mod shared;
-#[doc(hidden)]
 pub mod sorted_runs;
 mod table_file;
 #[cfg(test)]
@@ -57,7 +56,7 @@ pub use counts::{Class, ClassChange, IdDigest};
 pub use error::{StoreError, StoreFault};
 pub use folder::{DiscardReason, MAX_OFFLINE_MS, StoreFolder, too_old};
 pub(crate) use key_filter::KeyFilter;
-pub use keys::{DIGEST, FIRST_OBJECT_LAYOUT, OBJECT, OBJECT_LAYOUT, SOURCE, TIMER, row_key};
+pub use keys::{DIGEST, OBJECT, OBJECT_LAYOUT, SOURCE, TIMER, row_key};
 
 pub(crate) use running_digest::RunningDigest;
 pub use secondary_index::IsMarked;

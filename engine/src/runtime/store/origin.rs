@@ -40,7 +40,7 @@ impl Origin {
 /// What has happened to the source topic since an offset was stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SourceChange {
-    /// Nothing, or the ids are unknown: some brokers do not tell them, and releases before 0.3 did not store them.
+    /// Nothing, or the ids are unknown: some brokers do not tell them, and a store can lack them.
     None,
     /// It was deleted and created again.
     Recreated,

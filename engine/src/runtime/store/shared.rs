@@ -130,13 +130,11 @@ impl StoreResources {
     }
 
     /// Lets rows use this many further bytes, until the next call.
-    #[doc(hidden)]
     pub fn set_spare_memory(&self, bytes: usize) {
         self.spare_memory.lock().set(bytes);
     }
 
     /// If most lookups since the last answer went to disk: the bytes of rows that would hold the state.
-    #[doc(hidden)]
     #[must_use]
     pub fn take_needed_bytes(&self) -> Option<usize> {
         let stores = self.rows.busy_caches();

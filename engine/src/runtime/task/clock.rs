@@ -6,10 +6,10 @@
 
 use std::ops::Range;
 
-use common::avro::{put, wire};
+use common::avro::wire;
 use serde::{Deserialize, Serialize};
 
-use crate::runtime::task::intake::SourceRecord;
+use super::{intake::SourceRecord, legacy};
 
 /// Time between two regular ticks, in ms.
 pub(crate) const TICK_INTERVAL_MS: i64 = 5_000;
@@ -33,14 +33,6 @@ pub(crate) struct Tick {
 impl Tick {
     pub(crate) const KEY: &[u8] = common::kafka::tick::KEY;
 
-    pub(crate) fn encode(self, schema_id: u32) -> Vec<u8> {
-        let mut value = wire::header(schema_id);
-        put::long(&mut value, self.partition.into());
-        put::long(&mut value, self.issued_at_ms);
-        value.push(self.repeats.into());
-        value
-    }
-
     /// The form for a header. Some consumers fail at a header that is not text.
     pub(crate) fn to_json(self) -> String {
         serde_json::json!(self).to_string()
@@ -57,12 +49,11 @@ impl Tick {
         if record.key != Some(Self::KEY) {
             return None;
         }
-        let Ok((_, datum)) = wire::split(record.value?) else {
-            return serde_json::from_slice(record.value?).ok();
-        };
-        // Postcard encodes signed numbers and booleans as Avro does.
-        let (tick, rest) = postcard::take_from_bytes(datum).ok()?;
-        rest.is_empty().then_some(tick)
+        let value = record.value?;
+        match wire::split(value) {
+            Ok((_, datum)) => legacy::tick_in_datum(datum),
+            Err(_) => serde_json::from_slice(value).ok(),
+        }
     }
 }
 
@@ -253,10 +244,11 @@ mod tests {
     }
 
     #[test]
-    fn a_tick_fits_its_schema_and_no_other_record_is_one() {
-        let value = FIRST.encode(7);
+    fn a_tick_in_avro_is_read_and_no_other_record_is_one() {
         let schema = Schema::parse(7, TICK).unwrap();
-        assert_eq!(schema.read(&value[wire::HEADER_LEN..]).ok(), Some(FIRST));
+        let value = common::avro::Encoder::new(schema.into())
+            .encode(&FIRST)
+            .unwrap();
         let read = |key, value| {
             Tick::of(&SourceRecord {
                 offset: 0,

@@ -15,12 +15,12 @@ const LAYOUT: u8 = 1;
 /// Maximum length of [`ClockRow::schema_ids`].
 const MAX_SCHEMAS: usize = 256;
 
-/// Why the results of a commit do not follow from the previous commit and the records in between.
+/// Why the results of a commit do not follow from the previous commit and the records in between. Rows keep a variant as its index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Discontinuity {
     /// The timestamps of the records could not be used.
     WallClock,
-    /// An instance of a release without ticks was running.
+    /// A commit has left the clock's row as it was, or the partition had no ticks.
     EarlierRelease,
     /// A topic has lost records, or was replaced.
     LogChanged,
@@ -38,7 +38,7 @@ pub(crate) struct ClockRow {
     pub(crate) clock: LogClock,
     /// The time of the last processed record. While the next record waits, the clock is ahead of this time.
     pub(crate) record_ms: i64,
-    /// The time of the processor's last event, if the task [orders its timers](super::processor::TaskDuties::orders_timers).
+    /// The time of the processor's last event, if the task [orders its timers](super::hooks::TaskDuties::orders_timers).
     pub(crate) event_ms: i64,
     /// All that was due before this time is done, for all keys.
     pub(crate) settled_ms: i64,
@@ -76,7 +76,7 @@ pub(crate) fn processor_digest(row: Option<&[u8]>) -> u64 {
 }
 
 impl ClockRow {
-    /// The committed row; `None` if the store is new, or only earlier releases have written it.
+    /// The committed row; `None` if no commit has written it.
     pub(super) fn read(store: &Store) -> Result<Option<Self>, StoreError> {
         let row = store.get(&[CLOCK])?.map(|row| Self::decode(&row));
         row.transpose().map_err(|why| store.corrupt(&[CLOCK], why))

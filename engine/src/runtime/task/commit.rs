@@ -5,9 +5,8 @@ use std::sync::Arc;
 use super::{
     EpochSize, Task, clock_row,
     epoch::{Outputs, TaskEpoch},
-    load_row,
-    processor::Processor,
-    replay,
+    hooks::TaskProcessor,
+    load_row, replay,
 };
 use crate::runtime::store::{ClassChange, keys::PROCESSOR, rows::Rows};
 
@@ -39,7 +38,7 @@ impl Epochs {
     }
 }
 
-impl<P: Processor> Task<P> {
+impl<P: TaskProcessor> Task<P> {
     /// The size of the epoch that is being filled.
     #[must_use]
     pub fn pending(&self) -> EpochSize {

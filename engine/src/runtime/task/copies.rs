@@ -2,19 +2,20 @@
 
 use std::sync::Once;
 
-use common::{kafka::partitioner::partition_of, schema::Capability};
+use common::kafka::partitioner::partition_of;
 
 use super::{
     Task, TaskSettings,
     clock::Tick,
     dead_letter,
     epoch::{Destination, Output},
+    hooks::TaskProcessor,
     intake::{self, Intake, TaskRecord},
-    processor::{Failure, Processor, Reason, Rejected},
+    processor::{Failure, Reason, Rejected},
 };
 use crate::runtime::kafka::headers::{ORIGINAL_KEY, ORIGINAL_TIME};
 
-impl<P: Processor> Task<P> {
+impl<P: TaskProcessor> Task<P> {
     /// Forwards a record to the partition of its key. It was read from `added`, a partition that was added to the
     /// source topic.
     ///
@@ -147,9 +148,7 @@ impl<P: Processor> Task<P> {
     fn push_copy(&mut self, record: &TaskRecord<'_>, copy: Output<'_>) {
         let is_forwarded = matches!(copy.to, Destination::Source { .. });
         let mut headers = record.headers.all();
-        if P::TASK_DUTIES.keeps_record_times
-            || is_forwarded && self.all_have(Capability::AwaitedCopies)
-        {
+        if P::TASK_DUTIES.keeps_record_times || is_forwarded {
             let at_ms = record.timestamp_ms.unwrap_or(self.time.clock.now_ms);
             headers.set_once(ORIGINAL_TIME, Some(at_ms.to_string().into()));
         }

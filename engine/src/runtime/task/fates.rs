@@ -68,14 +68,12 @@ impl Fates {
     }
 
     /// When a report was last lost.
-    #[doc(hidden)]
     #[must_use]
     pub fn last_lost_ms(&self) -> Option<i64> {
         self.lost_ms.front().copied()
     }
 
     /// The times of the first and the last loss since a report last counted.
-    #[doc(hidden)]
     #[must_use]
     pub fn losses_in_a_row(&self) -> Option<(i64, i64)> {
         self.losing_since_ms.zip(self.last_lost_ms())

@@ -1,143 +1,144 @@
-//! The hidden items of the trait [`Processor`](super::processor::Processor), through which a task supports the engine's own
-//! processors: replays, repairs, new rules, and a row for the whole partition. Authors of services need none of them.
+//! What a task needs from its processor.
 //!
-//! They cannot be a trait of their own, because programs of earlier releases may implement them as part of `Processor`.
+//! Authors of services implement the small trait [`Processor`]. [`TaskProcessor`] adds the hooks of the engine's own processors:
+//! replays, repairs, new rules, and a row for the whole partition.
 
-use common::avro::wire;
+use common::avro::{Schema, wire};
 
-pub(super) use super::{
+use super::{
+    epoch::Outputs,
+    processor::{Context, Event, Failure, Processor, Value},
     published::{Difference, Fingerprints},
     rules_id::RulesId,
 };
 
-/// Expands to the hidden items, inside the trait.
-macro_rules! declare {
-    () => {
-        /// For programs of release 0.5. It only chooses the default of [`Self::TASK_DUTIES`].
-        #[doc(hidden)]
-        const CATCHES_UP: bool = false;
+/// A processor as a task sees it. Each [`Processor`] is one, with the defaults of all hooks.
+pub trait TaskProcessor: Send + 'static {
+    /// See [`Processor::Value`].
+    type Value: Value;
 
-        /// What the task does for this processor.
-        #[doc(hidden)]
-        const TASK_DUTIES: TaskDuties = TaskDuties::all(!Self::CATCHES_UP);
+    /// See [`Processor::RAW_RECORDS`].
+    const RAW_RECORDS: bool = false;
 
-        /// Set if the output topic has the latest value of each row, so that the two can be compared.
-        #[doc(hidden)]
-        const FINGERPRINTS: Option<hooks::Fingerprints> = None;
+    /// What the task does for this processor.
+    const TASK_DUTIES: TaskDuties = TaskDuties::all(true);
 
-        /// Called for each key at the end of a replay. Publishes what the consumers of the output topic lack.
-        #[doc(hidden)]
-        fn reconcile(
-            &mut self,
-            outputs: &KeyOutputs<'_>,
-            context: &mut Context<'_, Self::Value>,
-        ) -> Result<(), Failure> {
-            if outputs.must_publish() {
-                context.outputs.emit(outputs.key, outputs.replayed);
-            }
-            Ok(())
+    /// Set if the output topic has the latest value of each row, so that the two can be compared.
+    const FINGERPRINTS: Option<Fingerprints> = None;
+
+    /// See [`Processor::process`].
+    fn process(
+        &mut self,
+        event: Event<'_>,
+        context: &mut Context<'_, Self::Value>,
+    ) -> Result<(), Failure>;
+
+    /// Called for each key at the end of a replay. Publishes what the consumers of the output topic lack.
+    fn reconcile(
+        &mut self,
+        outputs: &KeyOutputs<'_>,
+        context: &mut Context<'_, Self::Value>,
+    ) -> Result<(), Failure> {
+        if outputs.must_publish() {
+            context.outputs.emit(outputs.key, outputs.replayed);
         }
+        Ok(())
+    }
 
-        /// Makes a row and the output topic agree, unless the row has changed since they were compared. The store may have lost
-        /// the changes from `lost_since_ms` on.
-        #[doc(hidden)]
-        fn repair(
-            &mut self,
-            _difference: &hooks::Difference,
-            _lost_since_ms: i64,
-            _context: &mut Context<'_, Self::Value>,
-        ) -> Result<(), Failure> {
-            Ok(())
-        }
+    /// Makes a row and the output topic agree, unless the row has changed since they were compared. The store may have lost
+    /// the changes from `lost_since_ms` on.
+    fn repair(
+        &mut self,
+        _difference: &Difference,
+        _lost_since_ms: i64,
+        _context: &mut Context<'_, Self::Value>,
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
 
-        /// The time in a record. It shows which clock is right if those of the broker and the instance differ.
-        #[doc(hidden)]
-        fn producer_time(&self, _schema: &Schema, _datum: &[u8]) -> Option<ProducerTime> {
-            None
-        }
+    /// The time in a record. It shows which clock is right if those of the broker and the instance differ.
+    fn producer_time(&self, _schema: &Schema, _datum: &[u8]) -> Option<ProducerTime> {
+        None
+    }
 
-        /// Must the task read all rows, to find values that were stored under other settings, or that a
-        /// [change](Self::pending_change) has not reached? It asks at its start.
-        #[doc(hidden)]
-        fn revisits(&self) -> bool {
-            false
-        }
+    /// Must the task read all rows, to find values that were stored under other settings, or that a
+    /// [change](Self::pending_change_ms) has not reached? It asks at its start.
+    fn revisits(&self) -> bool {
+        false
+    }
 
-        /// Does the processor need [`Event::Revisit`] for the value in this row?
-        #[doc(hidden)]
-        fn needs_revisit(&self, _row: &[u8], _now_ms: i64) -> bool {
-            false
-        }
+    /// Does the processor need [`Self::revisit`] for the value in this row?
+    fn needs_revisit(&self, _row: &[u8], _now_ms: i64) -> bool {
+        false
+    }
 
-        /// Called when all rows have been read. If a [change](Self::pending_change) is left, they are read again.
-        #[doc(hidden)]
-        fn revisited(&mut self) {}
+    /// Brings a value up to date for which [`Self::needs_revisit`] was true. It may have changed since.
+    fn revisit(
+        &mut self,
+        _key: &[u8],
+        _context: &mut Context<'_, Self::Value>,
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
 
-        /// Set while a change of the whole partition has not reached all values. The range begins at the time of the oldest one.
-        /// Timers from its end on wait for the revisit.
-        #[doc(hidden)]
-        fn pending_change(&self) -> Option<Range<i64>> {
-            None
-        }
+    /// Called when all rows have been read. If a [change](Self::pending_change_ms) is left, they are read again.
+    fn revisited(&mut self) {}
 
-        /// Says that no event before `at_ms` will follow.
-        #[doc(hidden)]
-        fn settled(&mut self, _at_ms: i64) {}
+    /// The time of the oldest change of the whole partition that has not reached all values.
+    fn pending_change_ms(&self) -> Option<i64> {
+        None
+    }
 
-        /// Identifies the settings that decide about the outputs.
-        #[doc(hidden)]
-        fn identify_rules(&self) -> hooks::RulesId {
-            hooks::RulesId::new(self.rules_id(), 0)
-        }
+    /// Says that no event before `at_ms` will follow.
+    fn settled(&mut self, _at_ms: i64) {}
 
-        /// For programs of release 0.5. It only chooses the default of [`Self::identify_rules`].
-        #[doc(hidden)]
-        fn rules_id(&self) -> u64 {
-            0
-        }
+    /// Identifies the settings that decide about the outputs.
+    fn identify_rules(&self) -> RulesId {
+        RulesId::default()
+    }
 
-        /// Says when the processor's rules have replaced others, or with `None` that they have reached all values.
-        #[doc(hidden)]
-        fn set_new_rules(&mut self, _since_ms: Option<i64>) {}
+    /// Says when the processor's rules have replaced others, or with `None` that they have reached all values.
+    fn set_new_rules(&mut self, _since_ms: Option<i64>) {}
 
-        /// Like [`Self::needs_revisit`], for a value that a [change](Self::pending_change) has not reached.
-        #[doc(hidden)]
-        fn lacks_change(&self, _key: &[u8], _row: &[u8], _now_ms: i64) -> bool {
-            false
-        }
+    /// Like [`Self::needs_revisit`], for a value that a [change](Self::pending_change_ms) has not reached.
+    fn lacks_change(&self, _key: &[u8], _row: &[u8], _now_ms: i64) -> bool {
+        false
+    }
 
-        /// After a [change](Self::pending_change), must this row be revisited before the others?
-        #[doc(hidden)]
-        fn is_urgent(&self, _row: &[u8]) -> bool {
-            false
-        }
+    /// After a [change](Self::pending_change_ms), must this row be revisited before the others?
+    fn is_urgent(&self, _row: &[u8]) -> bool {
+        false
+    }
 
-        /// Does the processor look at the signatures of records? Reading a header takes time.
-        #[doc(hidden)]
-        fn needs_signatures(&self) -> bool {
-            false
-        }
+    /// Continues with the committed [`ProcessorRow`], at the start and after uncommitted changes were discarded. An error
+    /// says what is wrong with the row.
+    fn load_row(&mut self, _row: Option<&[u8]>) -> Result<(), String> {
+        Ok(())
+    }
 
-        /// Continues with the committed [`ProcessorRow`], at the start and after uncommitted changes were discarded. An error
-        /// says what is wrong with the row.
-        #[doc(hidden)]
-        fn load_row(&mut self, _row: Option<&[u8]>) -> Result<(), String> {
-            Ok(())
-        }
-
-        /// Returns the processor's row if it has changed since the last call. Called at the end of each epoch, also of an empty
-        /// one. `outputs` are committed with the row. The time is that of the wall clock.
-        #[doc(hidden)]
-        fn save_row(&mut self, _outputs: &mut Outputs, _now_ms: i64) -> Option<ProcessorRow> {
-            None
-        }
-    };
+    /// Returns the processor's row if it has changed since the last call. Called at the end of each epoch, also of an empty
+    /// one. `outputs` are committed with the row. The time is that of the wall clock.
+    fn save_row(&mut self, _outputs: &mut Outputs, _now_ms: i64) -> Option<ProcessorRow> {
+        None
+    }
 }
 
-pub(super) use declare;
+impl<P: Processor> TaskProcessor for P {
+    type Value = P::Value;
+
+    const RAW_RECORDS: bool = P::RAW_RECORDS;
+
+    #[inline(always)]
+    fn process(
+        &mut self,
+        event: Event<'_>,
+        context: &mut Context<'_, P::Value>,
+    ) -> Result<(), Failure> {
+        Processor::process(self, event, context)
+    }
+}
 
 /// Work that a task can leave out, because its processor does not need it.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub struct TaskDuties {
     /// Fire all due timers in order before each record, and skip those that fail. Without this, keys must be independent, and the
@@ -158,7 +159,7 @@ pub struct TaskDuties {
 impl TaskDuties {
     pub(crate) const NONE: Self = Self::all(false);
 
-    pub(super) const fn all(is_on: bool) -> Self {
+    const fn all(is_on: bool) -> Self {
         Self {
             orders_timers: is_on,
             checks_sizes: is_on,
@@ -171,7 +172,6 @@ impl TaskDuties {
 }
 
 /// The last outputs of a key, at the end of a replay. `None` is a tombstone, or no output.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct KeyOutputs<'a> {
     pub(crate) key: &'a [u8],
@@ -195,7 +195,6 @@ fn datum(value: &[u8]) -> &[u8] {
 }
 
 /// The time in a record, in ms since 1970.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub struct ProducerTime {
     pub(crate) at_ms: i64,
@@ -204,7 +203,6 @@ pub struct ProducerTime {
 }
 
 /// What a processor stores about the whole partition.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct ProcessorRow {
     pub(crate) bytes: Vec<u8>,

@@ -12,11 +12,8 @@ use std::sync::{
 
 use common::{
     avro::{Encoder, Schema},
-    kafka::{
-        bookmark::{Bookmark, Resume},
-        signature::Signature,
-    },
-    schema::{Capability, DeadLetter},
+    kafka::bookmark::{Bookmark, Resume},
+    schema::DeadLetter,
 };
 
 use crate::{
@@ -33,10 +30,11 @@ use crate::{
             commit::Epochs,
             digests::Digests,
             epoch::Outputs,
+            hooks::TaskProcessor,
             intake::{RecordLimits, TaskRecord},
             objects::Objects,
             positions::SourcePositions,
-            processor::{Context, Failure, Processor, TaskRequest, Value as _},
+            processor::{Context, Failure, TaskRequest, Value as _},
             stores::NamedStores,
             sweep::Sweep,
             time::WallClock,
@@ -54,10 +52,10 @@ mod dead_letter;
 mod digests;
 pub mod epoch;
 mod epoch_size;
-#[doc(hidden)]
 pub mod fates;
-mod hooks;
+pub mod hooks;
 pub mod intake;
+mod legacy;
 pub mod lookup;
 pub mod objects;
 pub(crate) mod positions;
@@ -65,13 +63,9 @@ pub mod processor;
 pub(crate) mod published;
 pub(crate) mod raw;
 mod records;
-#[doc(hidden)]
 pub mod replay;
-#[doc(hidden)]
 pub mod rules_id;
-#[doc(hidden)]
 pub mod source_position;
-#[doc(hidden)]
 pub mod stores;
 mod sweep;
 #[cfg(test)]
@@ -80,10 +74,8 @@ mod time;
 pub mod timers;
 mod undo;
 
-#[doc(hidden)]
 pub use crate::runtime::kafka::headers::ORIGINAL_TIME;
 pub use dead_letter::{count_dead_letter, is_truncated, letter as dead_letter};
-#[doc(hidden)]
 pub use epoch_size::EpochSize;
 
 /// Settings that all tasks of an instance share.
@@ -125,7 +117,7 @@ pub trait Schemas {
 }
 
 /// One source partition with its state.
-pub struct Task<P: Processor> {
+pub struct Task<P: TaskProcessor> {
     pub(crate) partition: u32,
     settings: TaskSettings,
     processor: P,
@@ -149,7 +141,7 @@ pub struct Task<P: Processor> {
     load_error: Option<StoreError>,
 
     // Work in the background.
-    /// `None` if all rows were offered to [`Processor::needs_revisit`].
+    /// `None` if all rows were offered to [`TaskProcessor::needs_revisit`].
     sweep: Option<Sweep>,
     reconciled: replay::Cursor,
     output_doubt: Option<published::OutputDoubt>,
@@ -157,12 +149,10 @@ pub struct Task<P: Processor> {
     pub(crate) wall: WallClock,
     /// Schema id and schema of the last record; the next record nearly always has the same.
     last_schema: Option<(u32, Arc<Schema>)>,
-    /// See [`Self::set_signature`].
-    signature: Option<Signature>,
     timers_fired: metrics::Counter,
 }
 
-impl<P: Processor> Task<P> {
+impl<P: TaskProcessor> Task<P> {
     /// Creates a task. Its store must be complete; `committed_offset` is the next source record to process.
     ///
     /// # Errors
@@ -180,7 +170,6 @@ impl<P: Processor> Task<P> {
             partition,
             sweep: None,
             reconciled: replay::Cursor::default(),
-            signature: None,
             output_doubt: None,
             load_error: None,
             processor,
@@ -213,11 +202,6 @@ impl<P: Processor> Task<P> {
     pub fn with_layout(mut self, layout: Arc<AtomicU8>) -> Self {
         self.layout = layout;
         self
-    }
-
-    /// Do all running instances have this capability?
-    fn all_have(&self, capability: Capability) -> bool {
-        capability.is_in(self.layout.load(Ordering::Relaxed))
     }
 
     /// Sets the topics that the task works with. If the stored offset belongs to an earlier source topic, the task begins
@@ -353,7 +337,6 @@ impl<P: Processor> Task<P> {
         let layout = self.layout.load(Ordering::Relaxed);
         let mut context = Context {
             now_ms,
-            upgraded: Capability::History.is_in(layout),
             layout,
             objects: &mut self.objects,
             stores: &mut self.stores,
@@ -369,7 +352,7 @@ impl<P: Processor> Task<P> {
     }
 }
 
-fn load_row(processor: &mut impl Processor, store: &Store) -> Result<(), StoreError> {
+fn load_row(processor: &mut impl TaskProcessor, store: &Store) -> Result<(), StoreError> {
     let loaded = processor.load_row(store.get(&[PROCESSOR])?.as_deref());
     loaded.map_err(|what| store.corrupt(&[PROCESSOR], what))
 }

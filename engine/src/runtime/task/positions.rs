@@ -49,7 +49,7 @@ impl CommandTimes {
 /// The row beside the offset of a source partition. Its value is a list of big-endian numbers of 8 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BookmarkRow {
-    /// The offset that was stored with this row. Release 0.3 and earlier ones update only the offset.
+    /// The offset that was stored with this row. If the source offset differs, this row is outdated.
     pub(crate) next: i64,
     pub(crate) commands: CommandTimes,
     pub(crate) last: Option<Bookmark>,
@@ -135,7 +135,7 @@ impl SourcePositions {
         self.has_bookmarks = true;
         match self.stored(self.own)? {
             Some(row) => self.commands = row.commands,
-            // An earlier release has processed the records, and has not noted its commands.
+            // Records were processed, but no row has noted their commands.
             None if self.store.source_offset()? > Some(0) => self.commands.newest_ms = now_ms,
             None => {}
         }

@@ -18,13 +18,11 @@ use common::{
 };
 use serde::Deserialize;
 
-#[doc(hidden)]
-pub use super::hooks::{KeyOutputs, ProcessorRow, ProducerTime, TaskDuties};
 use crate::runtime::{
     kafka::headers::ORIGINAL_TIME,
     store::StoreError,
     task::{
-        clock::LogClock, epoch::Outputs, hooks, intake::TaskRecord, objects::Objects,
+        clock::LogClock, epoch::Outputs, intake::TaskRecord, objects::Objects,
         positions::CommandTimes, raw::RawRecord, stores::NamedStores, timers::Timers,
     },
 };
@@ -141,9 +139,6 @@ pub trait Processor: Send + 'static {
         event: Event<'_>,
         context: &mut Context<'_, Self::Value>,
     ) -> Result<(), Failure>;
-
-    // The hidden items that the engine's own processors replace. All have defaults.
-    hooks::declare!();
 }
 
 /// An event for a processor.
@@ -161,12 +156,6 @@ pub enum Event<'a> {
         key: &'a [u8],
         /// The time to which the timer was set, in ms since 1970.
         due_ms: i64,
-    },
-    /// A value for which [`Processor::needs_revisit`] was true. It may have changed since.
-    #[doc(hidden)]
-    Revisit {
-        /// The key of the value.
-        key: &'a [u8],
     },
 }
 
@@ -199,11 +188,6 @@ pub struct Context<'a, V> {
     /// The time of the event, in ms since 1970: when the brokers stored the record, or when the timer was due. After an
     /// outage of the service, it is in the past. Processors must not read another clock.
     pub now_ms: i64,
-    /// Has the last instance of the first release ended? If not, store nothing that it cannot read: it may take over
-    /// the partition.
-    pub upgraded: bool,
-    /// The newest layout of a scenario's objects that all running instances can read.
-    pub layout: u8,
     /// The objects in the task's store.
     pub objects: &'a mut Objects<V>,
     /// The auxiliary rows of the objects.
@@ -212,6 +196,8 @@ pub struct Context<'a, V> {
     pub timers: &'a mut Timers,
     /// Records for the output topic.
     pub outputs: &'a mut Outputs,
+    /// Says which [capabilities](Capability) all running instances have.
+    pub(crate) layout: u8,
     pub(crate) request: Option<TaskRequest>,
     pub(crate) clock: &'a LogClock,
     pub(crate) commands: &'a mut CommandTimes,
@@ -332,7 +318,7 @@ pub enum Reason {
     NothingToAcknowledge,
     /// The state does not have the version that the command expects.
     VersionChanged,
-    /// An instance of an earlier release is still running, and could not read the changed object.
+    /// An instance of the previous release is still running, and does not know this command.
     EarlierRelease,
     /// The scenario says that the report cannot be right, the command cannot be applied or may have been applied before, or
     /// the signature is missing or wrong.

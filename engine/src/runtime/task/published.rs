@@ -12,7 +12,8 @@ use super::{
     Task,
     clock_row::Discontinuity,
     epoch::{Destination, Output},
-    processor::{Failure, Processor},
+    hooks::TaskProcessor,
+    processor::Failure,
 };
 
 /// [`OutputMark::last`] of a partition without outputs.
@@ -21,7 +22,7 @@ pub(crate) const NO_OUTPUT: u64 = 0;
 /// How far the outputs had come at a commit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OutputMark {
-    /// The [hash](Bookmark::hash) of the last output; `None` if an earlier release or an import has written it.
+    /// The [hash](Bookmark::hash) of the last output; `None` if it is not known, as after an import.
     pub(crate) last: Option<u64>,
     /// [`OutputDoubt::since_ms`], if outputs were added during a doubt. Then `last` proves nothing.
     pub(crate) unverified_since_ms: Option<i64>,
@@ -38,7 +39,6 @@ pub(crate) struct OutputDoubt {
 }
 
 /// A stored row and its published value have equal fingerprints. Without a published value, the functions return `None`.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub struct Fingerprints {
     pub(crate) of_row: fn(&[u8]) -> Option<u64>,
@@ -46,7 +46,6 @@ pub struct Fingerprints {
 }
 
 /// A key whose row does not match its last record in the output topic.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Difference {
     pub(crate) key: Vec<u8>,
@@ -59,7 +58,7 @@ fn hash(output: Output<'_>) -> u64 {
     Bookmark::hash(output.key, output.value)
 }
 
-impl<P: Processor> Task<P> {
+impl<P: TaskProcessor> Task<P> {
     /// Begins a doubt, unless there is one.
     pub(crate) fn doubt_outputs(&mut self) -> &mut OutputDoubt {
         let stored_ms = self.time.outputs.unverified_since_ms;

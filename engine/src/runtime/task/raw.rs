@@ -1,4 +1,4 @@
-//! Records as their producers wrote them, for processors that [ask for them](Processor::RAW_RECORDS).
+//! Records as their producers wrote them, for processors that [ask for them](crate::service::Processor::RAW_RECORDS).
 
 use common::{
     avro::{Schema, wire},
@@ -8,15 +8,16 @@ use serde::Deserialize;
 
 use super::{
     RecordWait, Schemas, Task,
+    hooks::TaskProcessor,
     intake::{self, SourceRecord, TaskRecord},
-    processor::{Event, Failure, Processor, Reason, Rejected, TaskRequest},
+    processor::{Event, Failure, Reason, Rejected, TaskRequest},
 };
 use crate::runtime::kafka::headers::ORIGINAL_KEY;
 
 /// Maximum length of a key that is not an object id, in bytes. A forwarded record has it in a header.
 const MAX_KEY_BYTES: usize = 8 << 10;
 
-/// A record of the source topic with any key and any value. [`Processor::RAW_RECORDS`] has an example.
+/// A record of the source topic with any key and any value. [`Processor::RAW_RECORDS`](crate::service::Processor::RAW_RECORDS) has an example.
 #[non_exhaustive]
 #[derive(Debug, Clone, Copy)]
 pub struct RawRecord<'a> {
@@ -60,7 +61,7 @@ impl<'a> RawRecord<'a> {
     }
 }
 
-impl<P: Processor> Task<P> {
+impl<P: TaskProcessor> Task<P> {
     /// The record's key if it is an object id, and the partition that must process the record. Fails if it is too large.
     pub(super) fn raw_target<'r>(
         &self,

@@ -2,13 +2,14 @@
 
 use std::sync::atomic::Ordering;
 
-use common::{kafka::signature::C_HEADER, schema::Capability};
+use common::kafka::signature::C_HEADER;
 
 use super::{
     ProcessOutcome, RecordWait, Schemas, Task,
     clock::Tick,
+    hooks::TaskProcessor,
     intake::{self, Intake, SourceRecord, TaskRecord},
-    processor::{Context, Event, Failure, Processor, Reason, Record, Rejected, TaskRequest},
+    processor::{Context, Event, Failure, Reason, Record, Rejected, TaskRequest},
     source_position::SourcePosition,
 };
 use crate::runtime::store::StoreError;
@@ -24,7 +25,7 @@ enum OwnRecord {
 
 impl OwnRecord {
     #[inline(never)]
-    fn of<P: Processor>(record: &SourceRecord<'_>) -> Option<Self> {
+    fn of<P: TaskProcessor>(record: &SourceRecord<'_>) -> Option<Self> {
         if let Some(tick) = Tick::of(record) {
             return Some(Self::Tick(tick));
         }
@@ -37,16 +38,7 @@ impl OwnRecord {
     }
 }
 
-impl<P: Processor> Task<P> {
-    /// Sets the signature for [`Self::process`], whose records have no headers.
-    #[doc(hidden)]
-    #[inline]
-    pub fn set_signature<'h>(&mut self, header: impl FnOnce() -> Option<&'h [u8]>) {
-        if self.processor.needs_signatures() {
-            self.signature = header().and_then(|bytes| bytes.try_into().ok());
-        }
-    }
-
+impl<P: TaskProcessor> Task<P> {
     /// Sets the task's clock to `now_ms`, and processes one record. Due timers that can affect the record fire first.
     ///
     /// # Errors
@@ -58,12 +50,26 @@ impl<P: Processor> Task<P> {
         schemas: &mut impl Schemas,
         now_ms: i64,
     ) -> Result<ProcessOutcome, Failure> {
-        let signature = self.signature;
-        let header = signature.as_ref().map(|bytes| (C_HEADER, &bytes[..]));
+        self.process_signed(record, None, schemas, now_ms)
+    }
+
+    /// Like [`Self::process`], for a record with this value in the header `signature`.
+    ///
+    /// # Errors
+    /// Fails if the store or the processor fails; the task must then be closed.
+    #[inline]
+    pub fn process_signed(
+        &mut self,
+        record: &SourceRecord<'_>,
+        signature: Option<&[u8]>,
+        schemas: &mut impl Schemas,
+        now_ms: i64,
+    ) -> Result<ProcessOutcome, Failure> {
+        let header = signature.map(|bytes| (C_HEADER, bytes));
         self.process_at(&TaskRecord::new(record, &header), schemas, now_ms)
     }
 
-    /// Like [`Self::process`], for a record with headers.
+    /// Like [`Self::process`], for a record with any headers.
     #[inline(always)]
     pub(crate) fn process_at(
         &mut self,
@@ -249,7 +255,6 @@ impl<P: Processor> Task<P> {
         let layout = self.layout.load(Ordering::Relaxed);
         let mut context = Context {
             now_ms,
-            upgraded: Capability::History.is_in(layout),
             layout,
             objects: &mut self.objects,
             stores: &mut self.stores,

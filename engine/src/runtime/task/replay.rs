@@ -10,8 +10,9 @@ use super::{
     RecordWait, Schemas, Task,
     clock_row::Discontinuity,
     epoch::Destination,
+    hooks::{KeyOutputs, TaskProcessor},
     intake::TaskRecord,
-    processor::{Failure, KeyOutputs, Processor},
+    processor::Failure,
     stores::{NamedKey, NamedStores},
 };
 
@@ -70,7 +71,7 @@ impl Cursor {
     }
 }
 
-impl<P: Processor> Task<P> {
+impl<P: TaskProcessor> Task<P> {
     /// Like [`Self::offer`]. The first new record waits until the differences are published.
     #[cold]
     #[inline(never)]

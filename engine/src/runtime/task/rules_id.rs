@@ -4,8 +4,7 @@
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RulesId {
-    /// The fingerprint of the flags and the file as they were written. The rules are archived under it. Release 0.5 has
-    /// only this fingerprint.
+    /// The fingerprint of the flags and the file as they were written. The rules are archived under it.
     pub spelling: u64,
     /// Of the parsed values. It may change with the release.
     pub meaning: u64,

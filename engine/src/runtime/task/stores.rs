@@ -51,7 +51,6 @@ impl<V> NamedStore<V> {
 }
 
 /// The parts of the key of a row in a named store.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NamedKey<'k> {
     /// Empty for the rows of the engine, which belong to the partition.

@@ -1,10 +1,12 @@
-//! Reads all rows of a task, a few at a time, to find the values that its processor wants to [revisit](Processor::revisits).
+//! Reads all rows of a task, a few at a time, to find the values that its processor wants to [revisit](TaskProcessor::revisits).
 
 use crate::runtime::{
     store::{OBJECT, Store, StoreError},
     task::{
         Task,
-        processor::{Event, Failure, Processor},
+        clock_row::Discontinuity,
+        hooks::TaskProcessor,
+        processor::{Failure, TaskRequest},
     },
 };
 
@@ -13,7 +15,7 @@ pub(super) struct Sweep {
     /// The keys whose latest values were not in the store when the scan began. They come first.
     uncommitted: Vec<Vec<u8>>,
     next_row: Vec<u8>,
-    /// Is this the first of two passes, which looks at [urgent](Processor::is_urgent) rows only?
+    /// Is this the first of two passes, which looks at [urgent](TaskProcessor::is_urgent) rows only?
     only_urgent: bool,
     /// The time of the task at the beginning, in ms since 1970.
     began_ms: i64,
@@ -21,7 +23,7 @@ pub(super) struct Sweep {
 
 impl Sweep {
     /// The scan after a start, if the processor needs one.
-    pub(super) fn at_start(processor: &impl Processor, now_ms: i64) -> Option<Self> {
+    pub(super) fn at_start(processor: &impl TaskProcessor, now_ms: i64) -> Option<Self> {
         processor.revisits().then(|| Self::new(false, now_ms))
     }
 
@@ -47,7 +49,7 @@ impl Sweep {
     fn step(
         mut self,
         store: &Store,
-        processor: &impl Processor,
+        processor: &impl TaskProcessor,
         now_ms: i64,
         limit: usize,
     ) -> Result<(Vec<Vec<u8>>, Option<Self>), StoreError> {
@@ -78,13 +80,13 @@ impl Sweep {
     }
 }
 
-impl<P: Processor> Task<P> {
+impl<P: TaskProcessor> Task<P> {
     pub(super) fn begin_sweep(&mut self) {
         let uncommitted = self.objects.uncommitted_keys();
         self.sweep = Some(Sweep::urgent_first(uncommitted, self.time.clock.now_ms));
     }
 
-    /// Offers the next `rows` rows to the processor; see [`Processor::revisits`].
+    /// Offers the next `rows` rows to the processor; see [`TaskProcessor::revisits`].
     pub(super) fn sweep_some(&mut self, now_ms: i64, rows: usize) -> Result<(), Failure> {
         // A row shows whether a change affects it only after its earlier timers have fired.
         let Some(scan) = self
@@ -96,13 +98,18 @@ impl<P: Processor> Task<P> {
         let (keys, rest) = scan.step(&self.store, &self.processor, now_ms, rows)?;
         self.sweep = rest;
         for key in &keys {
-            self.process_without_record(Event::Revisit { key }, now_ms)?;
+            let request = self.with_context(now_ms, None, |processor, context| {
+                processor.revisit(key, context)
+            })?;
+            if request == Some(TaskRequest::NoteNewRules) {
+                self.time.note(Discontinuity::RulesChanged);
+            }
         }
         if self.sweep.is_none() {
             self.time.new_rules_ms = None;
             self.processor.set_new_rules(None);
             self.processor.revisited();
-            if self.processor.pending_change().is_some() {
+            if self.processor.pending_change_ms().is_some() {
                 self.begin_sweep();
             }
         }

@@ -261,7 +261,7 @@ fn only_rules_with_another_meaning_cause_a_sweep() {
     /// Has the present rules, and counts the sweeps.
     struct Ruled(Arc<Mutex<(RulesId, u32)>>);
 
-    impl Processor for Ruled {
+    impl super::hooks::TaskProcessor for Ruled {
         type Value = Text;
         const RAW_RECORDS: bool = true;
 

@@ -1,13 +1,14 @@
 //! How time passes in a task: its clock moves on, and timers and the sweep follow in the background.
 
-use common::{avro::wire, process::panics, schema::Capability};
+use common::{avro::wire, process::panics};
 
 use super::{
     Schemas, Task,
-    clock::MAX_GAP_MS,
     clock_row::{ClockRow, Discontinuity, processor_digest},
+    hooks::{ProducerTime, TaskProcessor},
     intake::SourceRecord,
-    processor::{Event, Failure, Processor, ProducerTime, TaskRequest},
+    legacy,
+    processor::{Event, Failure},
     published::{NO_OUTPUT, OutputMark},
     replay::Phase,
     sweep::Sweep,
@@ -34,7 +35,7 @@ pub(crate) struct WallClock {
     pub(crate) has_future_records: bool,
 }
 
-impl<P: Processor> Task<P> {
+impl<P: TaskProcessor> Task<P> {
     /// Continues with the committed clock, and begins the sweep if one is needed.
     pub(super) fn load_clock(&mut self) -> Result<(), StoreError> {
         let stored = ClockRow::read(&self.store)?;
@@ -63,15 +64,9 @@ impl<P: Processor> Task<P> {
         if time.digest != self.digests.committed
             || stored_offset.is_some_and(|offset| offset != time.next_offset)
         {
-            // An earlier release has committed since the clock was stored. That release used the wall clock, and its
-            // bookmark has the time.
             let last = self.positions.bookmark(self.partition)?;
-            let read_ms = last.map_or(self.wall.now_ms, |last| last.read_at_ms);
-            // That release may have fired timers while the next record was on its way. The record must not get an
-            // earlier time than these timers.
-            let fired_ms = read_ms.saturating_add(MAX_GAP_MS).min(self.wall.now_ms);
-            time.clock
-                .set_back(fired_ms.max(read_ms).max(time.clock.now_ms));
+            let resumed_ms = legacy::time_without_clock_row(last, self.wall.now_ms);
+            time.clock.set_back(resumed_ms.max(time.clock.now_ms));
             time.note(Discontinuity::EarlierRelease);
             time.outputs = OutputMark::default();
         } else if self.epochs.committed_offset != time.next_offset {
@@ -89,13 +84,10 @@ impl<P: Processor> Task<P> {
     pub(super) fn save_clock(&mut self, rows: &mut Rows) {
         self.time.settled_ms = self.settled_ms();
         self.time.next_offset = self.position();
-        let has_ticks = self.all_have(Capability::Ticks);
         let time = &mut self.time;
         time.clock.forget_outages(time.settled_ms.saturating_sub(1));
         time.digest = self.digests.rows;
-        if !has_ticks {
-            time.note(Discontinuity::EarlierRelease);
-        } else if self.wall.is_followed {
+        if self.wall.is_followed {
             time.note(Discontinuity::WallClock);
         } else if time.replay.is_some() {
             time.note(Discontinuity::Imported);
@@ -162,23 +154,19 @@ impl<P: Processor> Task<P> {
 
     /// See [`ClockRow::settled_ms`].
     pub(super) fn settled_ms(&self) -> i64 {
-        let change = self.processor.pending_change();
         self.time
             .clock
             .now_ms
             .saturating_add(1)
             .min(self.next_timer_ms())
-            .min(change.map_or(i64::MAX, |change| change.start))
+            .min(self.processor.pending_change_ms().unwrap_or(i64::MAX))
             .min(self.time.new_rules_ms.unwrap_or(i64::MAX))
     }
 
     /// The time up to which timers may fire now.
     pub(super) fn timer_limit_ms(&self) -> i64 {
-        let change = self.processor.pending_change();
-        change
-            .map_or(i64::MAX, |change| change.end - 1)
-            .min(self.time.clock.now_ms)
-            .min(self.time.replay.map_or(i64::MAX, |end| end.until_ms))
+        let replay_end_ms = self.time.replay.map_or(i64::MAX, |end| end.until_ms);
+        self.time.clock.now_ms.min(replay_end_ms)
     }
 
     /// Sets the task's clock to `now_ms`, and fires due timers, a limited number per call. Each timer takes effect at its
@@ -251,13 +239,13 @@ impl<P: Processor> Task<P> {
                 let due_ms = timer.0;
                 let key = &timer.1[..];
                 if !P::TASK_DUTIES.orders_timers {
-                    self.process_without_record(Event::Timer { key, due_ms }, due_ms)?;
+                    self.process_timer(key, due_ms, due_ms)?;
                 } else if self.undo.admit_timer(timer) {
                     // A timer that was set for the past must not turn the time back.
                     let now_ms = self.time.event_ms.min(self.time.clock.now_ms).max(due_ms);
                     self.time.event_ms = now_ms;
                     let outputs = self.outputs.len();
-                    self.process_without_record(Event::Timer { key, due_ms }, now_ms)?;
+                    self.process_timer(key, due_ms, now_ms)?;
                     self.check_timer(outputs)?;
                 }
             }
@@ -266,17 +254,10 @@ impl<P: Processor> Task<P> {
         Ok(due.len())
     }
 
-    pub(super) fn process_without_record(
-        &mut self,
-        event: Event<'_>,
-        now_ms: i64,
-    ) -> Result<(), Failure> {
-        let request = self.with_context(now_ms, None, |processor, context| {
-            processor.process(event, context)
-        });
-        if request? == Some(TaskRequest::NoteNewRules) {
-            self.time.note(Discontinuity::RulesChanged);
-        }
+    fn process_timer(&mut self, key: &[u8], due_ms: i64, now_ms: i64) -> Result<(), Failure> {
+        self.with_context(now_ms, None, |processor, context| {
+            processor.process(Event::Timer { key, due_ms }, context)
+        })?;
         Ok(())
     }
 }
@@ -286,7 +267,7 @@ mod tests {
     use super::*;
     use crate::{
         runtime::{
-            service::{Context, JsonValue},
+            service::{Context, JsonValue, Processor},
             store,
             task::undo::TIMER_ATTEMPTS,
         },
@@ -313,7 +294,7 @@ mod tests {
         ) -> Result<(), Failure> {
             match event {
                 Event::Record(record) => task.timers.set(record.key, record.read::<Due>()?.due_ms),
-                Event::Timer { key: b"bad", .. } | Event::Revisit { .. } | Event::Raw(_) => {
+                Event::Timer { key: b"bad", .. } | Event::Raw(_) => {
                     panic!("a bad timer")
                 }
                 Event::Timer { key, .. } => task

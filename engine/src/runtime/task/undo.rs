@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use super::{
     RecordWait, Task,
     epoch::Destination,
-    processor::{Failure, MAX_VALUE_BYTES, Processor, Reason, Rejected},
+    hooks::TaskProcessor,
+    processor::{Failure, MAX_VALUE_BYTES, Reason, Rejected},
     timers::Timer,
 };
 use crate::metrics::TIMER_PANICS;
@@ -60,7 +61,7 @@ impl Undo {
     }
 }
 
-impl<P: Processor> Task<P> {
+impl<P: TaskProcessor> Task<P> {
     /// Lets `process` handle the record at `offset`, unless that has failed before.
     #[inline(always)]
     pub(super) fn guarded(

@@ -21,11 +21,7 @@ use crate::{
     runtime::{
         kafka::fetch::{self, Fetcher},
         store::{Store, StoreError},
-        task::{
-            EpochSize, Task,
-            epoch::Epoch,
-            processor::{Failure, Processor},
-        },
+        task::{EpochSize, Task, epoch::Epoch, hooks::TaskProcessor, processor::Failure},
         threads::spawn_thread,
         worker::{
             commit::{
@@ -93,7 +89,7 @@ impl Lag {
     }
 }
 
-struct Worker<P: Processor> {
+struct Worker<P: TaskProcessor> {
     settings: WorkerSettings<P>,
     source: source::SourceConsumer,
     tasks: BTreeMap<u32, RunningTask<P>>,
@@ -180,7 +176,7 @@ impl From<Failure> for WorkerError {
 ///
 /// # Errors
 /// Fails if the thread cannot be started.
-pub(crate) fn start<P: Processor>(
+pub(crate) fn start<P: TaskProcessor>(
     settings: WorkerSettings<P>,
     options: WorkerOptions,
     report: impl Fn(WorkerEvent) + Send + 'static,
@@ -196,7 +192,7 @@ pub(crate) fn start<P: Processor>(
     Ok(sender)
 }
 
-impl<P: Processor> Worker<P> {
+impl<P: TaskProcessor> Worker<P> {
     /// Connects to Kafka, fences earlier producers with the same transactional id, and starts the committer thread.
     fn connect(
         settings: WorkerSettings<P>,

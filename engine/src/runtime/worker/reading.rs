@@ -16,7 +16,7 @@ use crate::runtime::{
         LOOK_AHEAD,
         fetch::{Batch, Fetched, Message, Messages, SourceRecord},
     },
-    task::{EpochSize, intake::TaskRecord, lookup::SchemaLookup, processor::Processor},
+    task::{EpochSize, hooks::TaskProcessor, intake::TaskRecord, lookup::SchemaLookup},
 };
 
 /// Maximum number of messages taken from librdkafka at once.
@@ -28,7 +28,7 @@ const FAR_BEHIND: i64 = 10_000;
 /// Minimum number of records in a batch, however large the objects are.
 const MIN_BATCH: usize = 20;
 
-impl<P: Processor> Worker<P> {
+impl<P: TaskProcessor> Worker<P> {
     /// Reads and processes one batch of records. Then adapts the next read to the lag and to the size of the records.
     pub(super) fn read(&mut self, timeout: Duration) -> Result<(), WorkerError> {
         let before = self.pending();
@@ -158,7 +158,7 @@ impl<P: Processor> Worker<P> {
 
 /// Passes the records of one batch to their tasks. The batch borrows the worker's consumer, so this borrows the other
 /// parts of the worker one by one.
-struct BatchReader<'w, P: Processor> {
+struct BatchReader<'w, P: TaskProcessor> {
     tasks: &'w mut BTreeMap<u32, RunningTask<P>>,
     check: &'w mut PositionCheck,
     lookup: &'w mut SchemaLookup,
@@ -170,7 +170,7 @@ struct BatchReader<'w, P: Processor> {
     now: Instant,
 }
 
-impl<P: Processor> BatchReader<'_, P> {
+impl<P: TaskProcessor> BatchReader<'_, P> {
     #[inline(always)]
     fn process(&mut self, batch: &Batch<'_>) -> Result<(), WorkerError> {
         preload(self.tasks, batch)?;
@@ -274,7 +274,7 @@ impl<P: Processor> BatchReader<'_, P> {
 }
 
 /// Lets the tasks load the objects of a batch.
-fn preload<P: Processor>(
+fn preload<P: TaskProcessor>(
     tasks: &mut BTreeMap<u32, RunningTask<P>>,
     batch: &Batch<'_>,
 ) -> Result<(), WorkerError> {

@@ -14,7 +14,7 @@ use super::{
     time::PartitionTime,
     waiting::WaitingRecord,
 };
-use crate::runtime::task::{Task, epoch::TaskEpoch, processor::Processor};
+use crate::runtime::task::{Task, epoch::TaskEpoch, hooks::TaskProcessor};
 
 /// A task with this many uncommitted records commits at once. After larger commits, its standbys would count as behind.
 const MAX_DEFERRED_RECORDS: u64 = 5_000;
@@ -23,7 +23,7 @@ const MAX_DEFERRED_RECORDS: u64 = 5_000;
 pub(super) const REPEAT_OFFSET_AFTER: Duration = Duration::from_secs(3);
 
 /// A task, and how far its partition has been read.
-pub(super) struct RunningTask<P: Processor> {
+pub(super) struct RunningTask<P: TaskProcessor> {
     pub(super) partition: u32,
     pub(super) task: Task<P>,
     /// The first bytes of the last value, if they were a frame and no header named a schema.
@@ -58,7 +58,7 @@ pub(super) struct RunningTask<P: Processor> {
     pub(super) lag: Lag,
 }
 
-impl<P: Processor> RunningTask<P> {
+impl<P: TaskProcessor> RunningTask<P> {
     /// A task that has read nothing yet.
     pub(super) fn new(partition: u32, task: Task<P>) -> Self {
         Self {

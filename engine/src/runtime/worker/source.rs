@@ -28,7 +28,7 @@ use crate::{
             offsets::{self, kafka_partition},
         },
         store::origin::{Origin, SourceChange},
-        task::{Task, processor::Processor},
+        task::{Task, hooks::TaskProcessor},
         threads::spawn_thread,
     },
 };
@@ -113,7 +113,7 @@ impl SourceConsumer {
     }
 
     /// Call this after each read. If the load has changed, goes on at the same offsets with another consumer.
-    pub(super) fn adapt_fetches<P: Processor>(
+    pub(super) fn adapt_fetches<P: TaskProcessor>(
         &mut self,
         has_records: bool,
         tasks: &Tasks<P>,
@@ -148,7 +148,7 @@ impl SourceConsumer {
     }
 
     /// Starts to read the partition of a task and its added partitions, each after its last committed record.
-    pub(super) fn assign<P: Processor>(
+    pub(super) fn assign<P: TaskProcessor>(
         &mut self,
         partition: u32,
         task: &Task<P>,
@@ -160,7 +160,7 @@ impl SourceConsumer {
     }
 
     /// Starts to read the added partitions that belong to the task of `partition`, from partition number `from` on.
-    fn assign_added<P: Processor>(
+    fn assign_added<P: TaskProcessor>(
         &mut self,
         partition: u32,
         task: &Task<P>,
@@ -173,7 +173,7 @@ impl SourceConsumer {
     }
 
     /// Starts to read a source partition of `task`, whose next offset is `next`. The partition has no records before `low`.
-    fn start<P: Processor>(
+    fn start<P: TaskProcessor>(
         &mut self,
         partition: u32,
         task: &Task<P>,
@@ -255,7 +255,7 @@ impl SourceConsumer {
     }
 
     /// Starts to read the new partitions, if the source topic has grown to `partitions`.
-    pub(super) fn grow<P: Processor>(
+    pub(super) fn grow<P: TaskProcessor>(
         &mut self,
         partitions: u32,
         tasks: &Tasks<P>,
@@ -270,7 +270,7 @@ impl SourceConsumer {
 
     /// For each partition from which no record was ever read, stores its first offset with the next commit. The next
     /// owner can then tell whether records were deleted before they were read.
-    pub(super) fn note_unread<P: Processor>(
+    pub(super) fn note_unread<P: TaskProcessor>(
         &self,
         tasks: &mut Tasks<P>,
     ) -> Result<(), WorkerError> {
@@ -301,7 +301,10 @@ impl SourceConsumer {
     }
 
     /// The partitions that the worker reads, each with the next offset to read.
-    fn positions<P: Processor>(&self, tasks: &Tasks<P>) -> Result<Vec<(u32, i64)>, WorkerError> {
+    fn positions<P: TaskProcessor>(
+        &self,
+        tasks: &Tasks<P>,
+    ) -> Result<Vec<(u32, i64)>, WorkerError> {
         let mut positions = Vec::new();
         for (partition, running) in tasks {
             positions.push((*partition, running.next_offset()));
@@ -313,7 +316,7 @@ impl SourceConsumer {
     }
 
     /// How far the consumer has read each partition, except those that wait for their turn, a schema or a search.
-    pub(super) fn unpaused<P: Processor>(
+    pub(super) fn unpaused<P: TaskProcessor>(
         &self,
         tasks: &Tasks<P>,
     ) -> Result<Vec<(u32, ConsumerPosition)>, WorkerError> {
@@ -334,7 +337,7 @@ impl SourceConsumer {
     /// Skips records that the retention of the source topic has deleted before they were read, and finds logs that were
     /// cut. Checks all partitions, because librdkafka does not say which one lacks its next record. Returns `false` if the
     /// brokers do not answer.
-    pub(super) fn check_offsets<P: Processor>(
+    pub(super) fn check_offsets<P: TaskProcessor>(
         &mut self,
         tasks: &mut Tasks<P>,
     ) -> Result<bool, WorkerError> {

@@ -3,19 +3,9 @@
 //! Ticks are written outside of the worker's transactions, because an open transaction would hold the reports behind it
 //! back. A tick only reveals the time, so a repeated one, or one of a former owner, does no harm.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU8, Ordering},
-        mpsc,
-    },
-    time::Duration,
-};
+use std::{sync::mpsc, time::Duration};
 
-use common::{
-    kafka::{self, KafkaArgs},
-    schema::Capability,
-};
+use common::kafka::{self, KafkaArgs};
 use rdkafka::{
     message::{Header, OwnedHeaders},
     producer::{BaseRecord, Producer as _},
@@ -68,12 +58,7 @@ impl TickNeed {
 }
 
 /// Starts the thread that writes ticks to `topic`. It connects for the first tick, and ends when the sender is dropped.
-pub(super) fn start_writer(
-    kafka: &KafkaArgs,
-    topic: String,
-    schema_id: u32,
-    layout: Arc<AtomicU8>,
-) -> anyhow::Result<mpsc::Sender<Tick>> {
+pub(super) fn start_writer(kafka: &KafkaArgs, topic: String) -> anyhow::Result<mpsc::Sender<Tick>> {
     let mut config = kafka::without_rebootstrap(&kafka.client("ticks"));
     // A lost tick is replaced by the next one.
     config
@@ -84,18 +69,15 @@ pub(super) fn start_writer(
     spawn_thread("ticks", move || {
         let mut connected: Option<kafka::Producer> = None;
         for tick in ticks {
-            let value = tick.encode(schema_id);
+            let text = tick.to_json();
+            let header = Header {
+                key: kafka::tick::HEADER,
+                value: Some(&text),
+            };
             let record = BaseRecord::to(&topic)
                 .partition(tick.partition)
-                .key(Tick::KEY);
-            let record = if Capability::TicksInHeaders.is_in(layout.load(Ordering::Relaxed)) {
-                let text = tick.to_json();
-                let key = kafka::tick::HEADER;
-                let value = Some(&text);
-                record.headers(OwnedHeaders::new().insert(Header { key, value }))
-            } else {
-                record.payload(&value[..])
-            };
+                .key(Tick::KEY)
+                .headers(OwnedHeaders::new().insert(header));
             match connected.take().map_or_else(|| kafka::create(&config), Ok) {
                 Ok(producer) => write(connected.insert(producer), record),
                 Err(error) => {

@@ -3,11 +3,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, atomic::Ordering, mpsc},
+    sync::{Arc, mpsc},
     time::{Duration, Instant},
 };
 
-use common::schema::Capability;
 use parking_lot::Mutex;
 
 use super::{
@@ -22,8 +21,8 @@ use crate::runtime::{
         Schemas, Task,
         clock::{MAX_GAP_MS, TICK_INTERVAL_MS, Tick},
         clock_row::Discontinuity,
+        hooks::TaskProcessor,
         intake::SourceRecord,
-        processor::Processor,
     },
 };
 
@@ -71,8 +70,6 @@ impl CopiedUntil {
 /// What a worker needs to keep the time.
 #[derive(Clone, Default)]
 pub(crate) struct TimeSettings {
-    /// Without it, no ticks are written.
-    pub(crate) tick_schema_id: Option<u32>,
     pub(crate) complete: CompleteTimes,
     pub(crate) copied: CopiedUntil,
 }
@@ -110,7 +107,7 @@ impl PartitionTime {
     #[inline(always)]
     pub(super) fn advance(
         &mut self,
-        task: &mut Task<impl Processor>,
+        task: &mut Task<impl TaskProcessor>,
         record: &SourceRecord<'_>,
         has_append_time: bool,
         schemas: &mut impl Schemas,
@@ -137,7 +134,7 @@ impl PartitionTime {
     #[inline(always)]
     fn advance_without_append_time(
         &mut self,
-        task: &mut Task<impl Processor>,
+        task: &mut Task<impl TaskProcessor>,
         record: &SourceRecord<'_>,
         schemas: &mut impl Schemas,
         wall_ms: i64,
@@ -158,7 +155,7 @@ impl PartitionTime {
     #[cold]
     fn advance_in_doubt(
         &mut self,
-        task: &mut Task<impl Processor>,
+        task: &mut Task<impl TaskProcessor>,
         record: &SourceRecord<'_>,
         now: Readings,
         schemas: &mut impl Schemas,
@@ -194,7 +191,7 @@ impl PartitionTime {
     }
 
     #[inline(always)]
-    fn follow_wall_clock(task: &mut Task<impl Processor>, wall_ms: i64) {
+    fn follow_wall_clock(task: &mut Task<impl TaskProcessor>, wall_ms: i64) {
         if task.time().clock.now_ms > wall_ms + MAX_SKEW_MS {
             Self::set_back(task, wall_ms);
         }
@@ -215,7 +212,7 @@ impl PartitionTime {
     }
 
     /// Notes how far the epoch that is being closed has come.
-    pub(super) fn close_epoch(&mut self, task: &Task<impl Processor>) {
+    pub(super) fn close_epoch(&mut self, task: &Task<impl TaskProcessor>) {
         // Before its first search, the task knows nothing about its timers.
         let timer_ms = Some(task.next_timer_ms()).filter(|at_ms| *at_ms > 0);
         let until_ms = self
@@ -234,7 +231,7 @@ impl PartitionTime {
     }
 
     #[cold]
-    fn set_back(task: &mut Task<impl Processor>, now_ms: i64) {
+    fn set_back(task: &mut Task<impl TaskProcessor>, now_ms: i64) {
         let partition = task.partition;
         let time = task.time_mut();
         tracing::warn!(
@@ -246,13 +243,11 @@ impl PartitionTime {
         time.note(Discontinuity::WallClock);
     }
 
-    /// Returns the tick that the partition needs now. Without `has_ticks`, its timers follow the wall clock instead, but
-    /// only while no record waits.
+    /// Returns the tick that the partition needs now.
     fn keep_time(
         &mut self,
-        task: &mut Task<impl Processor>,
+        task: &mut Task<impl TaskProcessor>,
         is_at_end: bool,
-        has_ticks: bool,
         wall_ms: i64,
     ) -> Option<Tick> {
         let clock = &task.time().clock;
@@ -261,7 +256,7 @@ impl PartitionTime {
             timer_ms,
             clock_ms: self.by_instance(clock.now_ms),
             is_at_end,
-            is_announced: has_ticks && clock.expects_tick(),
+            is_announced: clock.expects_tick(),
             doubts_brokers: task.wall.has_future_records,
         };
         if is_at_end {
@@ -275,12 +270,6 @@ impl PartitionTime {
             None if clock.now_ms == 0 => wall_ms,
             None => need.clock_ms,
         });
-        if !has_ticks {
-            if is_at_end && (timer_ms <= wall_ms || clock.expects_tick()) {
-                Self::follow_wall_clock(task, wall_ms + self.judge.offset_ms());
-            }
-            return None;
-        }
         let tick = Tick {
             partition: kafka_partition(task.partition),
             issued_at_ms: wall_ms,
@@ -294,8 +283,7 @@ impl PartitionTime {
 
 /// Keeps the time of all partitions of a worker.
 pub(super) struct Timekeeper {
-    /// `None` if the host has not registered the schema of ticks.
-    ticks: Option<mpsc::Sender<Tick>>,
+    ticks: mpsc::Sender<Tick>,
     checked: Instant,
     complete: CompleteTimes,
     copied: CopiedUntil,
@@ -304,15 +292,11 @@ pub(super) struct Timekeeper {
 impl Timekeeper {
     pub(super) fn start(
         time: TimeSettings,
-        settings: &WorkerSettings<impl Processor>,
+        settings: &WorkerSettings<impl TaskProcessor>,
     ) -> anyhow::Result<Self> {
         let topic = settings.names.reports.clone();
-        let layout = Arc::clone(&settings.layout);
         Ok(Self {
-            ticks: time
-                .tick_schema_id
-                .map(|id| start_writer(&settings.kafka, topic, id, layout))
-                .transpose()?,
+            ticks: start_writer(&settings.kafka, topic)?,
             checked: Instant::now(),
             complete: time.complete,
             copied: time.copied,
@@ -320,7 +304,7 @@ impl Timekeeper {
     }
 
     /// Lets time pass on all partitions. Call this in each pass of the loop.
-    pub(super) fn poll<P: Processor>(
+    pub(super) fn poll<P: TaskProcessor>(
         &mut self,
         tasks: &mut BTreeMap<u32, RunningTask<P>>,
         source: &SourceConsumer,
@@ -331,16 +315,10 @@ impl Timekeeper {
             return;
         }
         self.checked = Instant::now();
-        // An earlier release would make dead letters of ticks.
-        let is_upgraded = Capability::Ticks.is_in(settings.layout.load(Ordering::Relaxed));
-        let writer = self.ticks.as_ref().filter(|_| is_upgraded);
         // While the copier is behind, votes must not expire for lack of its reports. Without ticks, the log shows an absence.
         let is_copied = self.copied.get() >= Some(wall_ms - TICK_INTERVAL_MS);
         let mut after_markers = None;
         for (partition, running) in tasks {
-            if !is_upgraded {
-                running.task.time_mut().note(Discontinuity::EarlierRelease);
-            }
             let fetcher = &source.fetcher;
             let end = fetcher.last_known_end(&settings.names.reports, *partition);
             let is_known =
@@ -356,19 +334,18 @@ impl Timekeeper {
             if is_at_end {
                 running.task.note_end_of_log();
             }
-            let tick =
-                running
-                    .time
-                    .keep_time(&mut running.task, is_at_end, writer.is_some(), wall_ms);
-            if let Some((writer, tick)) = writer.zip(tick).filter(|_| is_copied) {
+            let tick = running
+                .time
+                .keep_time(&mut running.task, is_at_end, wall_ms);
+            if let Some(tick) = tick.filter(|_| is_copied) {
                 // The thread runs until the sender is dropped.
-                let _ = writer.send(tick);
+                let _ = self.ticks.send(tick);
             }
         }
     }
 
     /// Call this when the closed epoch is committed, or was empty.
-    pub(super) fn publish(&self, tasks: &BTreeMap<u32, RunningTask<impl Processor>>) {
+    pub(super) fn publish(&self, tasks: &BTreeMap<u32, RunningTask<impl TaskProcessor>>) {
         let tasks = tasks.iter();
         let times = tasks.filter_map(|(at, running)| Some((*at, running.time.closed_until_ms?)));
         self.complete.lock().extend(times);

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{RunningTask, WorkerError};
-use crate::runtime::task::{Task, processor::Processor};
+use crate::runtime::task::{Task, hooks::TaskProcessor};
 
 /// If a timer is overdue by more than this, in ms, an epoch takes any number of timers.
 const TOO_LATE_MS: i64 = 10_000;
@@ -50,7 +50,7 @@ impl TimerTurns {
 
     /// Fires one batch of timers in each task whose turn it is. A worker that `is_behind` needs long epochs in any
     /// case, so all its tasks may fire.
-    pub(super) fn fire<P: Processor>(
+    pub(super) fn fire<P: TaskProcessor>(
         &self,
         tasks: &mut BTreeMap<u32, RunningTask<P>>,
         is_behind: bool,
@@ -74,7 +74,7 @@ impl TimerTurns {
 
 /// Lets timers keep up with the records of a backlog. If the timers fired later, their objects would have to be loaded
 /// and written again. Stops when the epoch has grown by `bytes`.
-pub(super) fn keep_up<'t, P: Processor>(
+pub(super) fn keep_up<'t, P: TaskProcessor>(
     tasks: impl Iterator<Item = &'t mut Task<P>>,
     mut bytes: u64,
 ) -> Result<(), WorkerError> {
@@ -110,7 +110,7 @@ mod tests {
 
     impl JsonValue for Burst {}
 
-    impl Processor for Burst {
+    impl crate::service::Processor for Burst {
         type Value = Self;
 
         fn process(

@@ -10,9 +10,10 @@ use crate::runtime::{
     task::{
         RecordWait, Schemas as _,
         clock_row::Discontinuity,
+        hooks::TaskProcessor,
         intake::{SourceRecord, TaskRecord},
         lookup::SchemaLookup,
-        processor::{Failure, Processor, Reason, Rejected},
+        processor::{Failure, Reason, Rejected},
     },
 };
 
@@ -53,7 +54,7 @@ impl WaitingRecord {
     }
 }
 
-impl<P: Processor> RunningTask<P> {
+impl<P: TaskProcessor> RunningTask<P> {
     /// Discards all uncommitted changes, and the records that wait.
     pub(super) fn abandon(&mut self) {
         self.task.abandon();

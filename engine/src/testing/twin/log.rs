@@ -69,7 +69,8 @@ impl<S: Scenario> Twins<S> {
                             issued_at_ms: now_ms,
                             repeats,
                         }
-                        .encode(0),
+                        .to_json()
+                        .into_bytes(),
                     )
                 }
                 kind if kind < 4 + commands => (

@@ -6,13 +6,8 @@
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
-use common::schema::Capability;
-
 use super::{Random, TestDriver};
-use crate::{
-    runtime::store::OBJECT_LAYOUT,
-    voting::{processor::ScenarioProcessor, scenario::general::Scenario},
-};
+use crate::voting::{processor::ScenarioProcessor, scenario::general::Scenario};
 
 mod audit;
 mod log;
@@ -38,8 +33,6 @@ pub struct Twins<S: Scenario> {
     objects: [&'static str; 3],
     report: fn(&mut Random, Observation<'_>) -> S::Report,
     uses_wall_clock: bool,
-    /// The layout of objects that all instances can read.
-    layout: u8,
     /// The rules for the second half of the log.
     new_rules: Option<Arc<S>>,
 }
@@ -74,7 +67,6 @@ impl<S: Scenario> Twins<S> {
             objects,
             report,
             uses_wall_clock: false,
-            layout: OBJECT_LAYOUT,
             new_rules: None,
         }
     }
@@ -84,15 +76,6 @@ impl<S: Scenario> Twins<S> {
     pub fn with_wall_clock(self) -> Self {
         Self {
             uses_wall_clock: true,
-            ..self
-        }
-    }
-
-    /// Lets both runs work as they do beside an instance of release 0.4. `verify` does not check such a time.
-    #[must_use]
-    pub fn during_upgrade(self) -> Self {
-        Self {
-            layout: Capability::Ticks.layout() - 1,
             ..self
         }
     }
@@ -159,9 +142,6 @@ impl<S: Scenario> Twins<S> {
             &self.driver.schemas.0,
             &second.records,
         )?;
-        if !Capability::Ticks.is_in(self.layout) {
-            return Ok(());
-        }
         self.audit(&log, &second.records, &mut random)
     }
 

@@ -1,19 +1,8 @@
 //! Processes a log as a worker does: one epoch is being committed while the next one is filled.
 
-use std::{
-    collections::BTreeMap,
-    path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicU8, Ordering},
-    },
-};
+use std::{collections::BTreeMap, path::Path, sync::Arc};
 
-use common::{
-    avro::wire,
-    kafka::record::TopicRecord,
-    schema::{COMMAND_SCHEMAS, Capability, Command as _, SetPatternSilence},
-};
+use common::kafka::record::TopicRecord;
 
 use super::{NEW_RULES, Twins, log::is_copy};
 use crate::{
@@ -28,7 +17,7 @@ use crate::{
             timers,
         },
     },
-    testing::{REPORT_WITH_WINDOW, Random, command_id, processor::KnownSchemas},
+    testing::{Random, processor::KnownSchemas},
     voting::{
         agents::changes::ChangeId, audit::changelog::source_record, object::Object,
         processor::ScenarioProcessor, scenario::general::Scenario,
@@ -157,28 +146,12 @@ impl<S: Scenario> Twins<S> {
             .as_mut()
             .map_or(0, |random| random.pick(&[2, 10, 50]));
         let mut rules_id = 0;
-        // An instance without the queue of changes runs beside the first twin, and sometimes beside the second one.
-        let (layout, unqueued) = (
-            Arc::new(AtomicU8::new(0)),
-            self.layout.min(Capability::ChangeQueue.layout() - 1),
-        );
-        let is_mixed = faults.as_mut().is_none_or(|random| random.below(4) == 0);
         while let Some(record) = log.get(next).map(source_record) {
             if self.new_rules.is_some() && rules_id != NEW_RULES && next == log.len() / 2 {
                 run.settle(log[..next].last())?;
                 rules_id = NEW_RULES;
                 run.task = self.task(Arc::clone(run.task.store()), 1 << 20, rules_id)?;
             }
-            let is_beside = is_mixed && faults.as_mut().is_none_or(|random| random.below(2) == 0);
-            layout.store(
-                if is_beside && !is_later_record(record.value) {
-                    unqueued
-                } else {
-                    self.layout
-                },
-                Ordering::Relaxed,
-            );
-            run.task = run.task.with_layout(Arc::clone(&layout));
             let at_ms = record.timestamp_ms.unwrap_or_default();
             run.wall_ms = run.wall_ms.max(at_ms);
             run.task.set_wall_clock(run.wall_ms);
@@ -233,12 +206,4 @@ impl<S: Scenario> Twins<S> {
         })?;
         Ok(run.output)
     }
-}
-
-/// Is this a kind of record that came after the queue of changes? Beside an instance without the queue, it would be refused.
-fn is_later_record(value: Option<&[u8]>) -> bool {
-    let id = value.and_then(|value| Some(wire::split(value).ok()?.0));
-    id == Some(REPORT_WITH_WINDOW)
-        || (SetPatternSilence::INDEX + 1..COMMAND_SCHEMAS.len())
-            .any(|index| Some(command_id(index)) == id)
 }

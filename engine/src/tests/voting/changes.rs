@@ -82,10 +82,9 @@ fn no_report_waits_and_an_object_takes_each_change_once_and_in_order() {
 }
 
 #[test]
-fn a_command_waits_if_the_queue_is_full_or_release_0_5_runs() {
-    for (layout, pattern_bytes, queued) in [(10, 1, 200), (10, 30_000, 19), (9, 1, 1)] {
+fn a_command_waits_if_the_queue_is_full() {
+    for (pattern_bytes, queued) in [(1, 200), (30_000, 19)] {
         let mut driver = without_sweep();
-        driver.run_release_with(layout);
         let mut first = silence("a", SITE, T0, T0 + 30);
         first
             .objects

@@ -197,15 +197,6 @@ fn a_normal_report_and_a_withdrawal_discard_the_events() {
 }
 
 #[test]
-fn an_event_is_a_dead_letter_while_an_earlier_release_runs() {
-    let mut site = Site::new();
-    site.0.run_release_with(8);
-    site.attack("a");
-    assert_eq!(site.0.dead_letters()[0].reason, "earlier-release");
-    assert_eq!(site.0.state(SITE), None);
-}
-
-#[test]
 fn events_are_stored_in_a_section() {
     const ROW: &[u8] = b"\tD\x02B\x01\x01\x03\x02\x01\x01b\x01\rSQL injection\xa0\xbf\xab\xfe\xf9b\x00\xa0\x92\xba\xfe\xf9b\x01\
         \x01a\x01\rSQL injection\xd0\xaf\xab\xfe\xf9b\x00\xd0\x82\xba\xfe\xf9b\x07a\x01\x04edge\x01\x03waf\xa0\
@@ -227,18 +218,6 @@ fn events_are_stored_in_a_section() {
         .into_iter()
         .map(|event| event.key.unwrap());
     assert_eq!(Vec::from_iter(keys), ["b", "a"]);
-}
-
-#[test]
-fn an_event_with_a_window_is_a_dead_letter_beside_release_0_5() {
-    let (mut site, mut check) = (
-        Site::new(),
-        CheckFields::named("waf").event(1, None).valid_until(T0 + 1),
-    );
-    check.event_window_ms = Some(WITHIN);
-    site.0.run_release_with(9);
-    site.send(SiteAttackVerdict::UnderAttack, T0, &check);
-    assert_eq!(site.0.dead_letters()[0].reason, "earlier-release");
 }
 
 fn together() -> majority::EdgeRules {

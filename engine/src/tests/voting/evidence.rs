@@ -89,27 +89,3 @@ fn reports_that_do_not_count_are_no_evidence() {
         (UNDETERMINED, Some(20))
     );
 }
-
-#[test]
-fn beside_an_earlier_release_a_state_has_the_evidence_of_its_votes() {
-    let mut driver = driver(majority::Rules::default());
-    driver.run_earlier_release(true);
-    driver.report(SITE, &measured("a", UnderAttack, T0, 10.0));
-    driver.report(SITE, &measured("b", UnderAttack, T0, 20.0));
-    driver.report(SITE, &measured("b", UnderAttack, T0 + 1, 5.0));
-    driver.report(SITE, &measured("c", Clear, T0, 5.0));
-    driver.report(SITE, &measured("d", Clear, T0, 5.0));
-    let published = driver.transitions();
-    let peaks = published
-        .iter()
-        .map(|(_, state)| peak(state.as_ref()?.evidence.as_ref()));
-    assert_eq!(peaks.collect::<Vec<_>>(), [Some(10), Some(20), Some(10)]);
-    assert_eq!(driver.stored(SITE).unwrap().evidence, None);
-    // After the upgrade, the next published state begins to keep the evidence.
-    driver.run_earlier_release(false);
-    driver.report(SITE, &measured("e", UnderAttack, T0, 30.0));
-    assert_eq!(
-        peak(driver.state(SITE).unwrap().evidence.as_ref()),
-        Some(30)
-    );
-}

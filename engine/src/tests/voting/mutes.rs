@@ -179,16 +179,7 @@ fn a_command_that_cannot_be_applied_says_why() {
         let value = driver.encode_command(&mute(&number.to_string(), None, T0));
         driver.raw(Some(b"agents-0"), Some(&value));
     }
-    driver.run_release_with(7);
-    driver.command(&mute("0", None, T0));
-    driver.command(&withdraw("noisy", None, T0));
-    let expected = [
-        "no vote of agent",
-        "in seconds",
-        "at most 500",
-        "earlier release",
-        "earlier release",
-    ];
+    let expected = ["no vote of agent", "in seconds", "at most 500"];
     let letters = driver.dead_letters();
     assert_eq!(letters.len(), expected.len(), "{letters:?}");
     for (letter, why) in letters.iter().zip(expected) {

@@ -319,10 +319,6 @@ fn what_cannot_be_acknowledged_is_dead_lettered_with_the_reason() {
     driver.set_acknowledgement(&command);
     driver.set_state(&set(Clear));
     driver.set_acknowledgement(&command);
-    driver.set_state(&set(UnderAttack));
-    driver.run_earlier_release(true);
-    driver.set_acknowledgement(&command);
-    driver.set_silence(&silence(500, T0));
     let letters = driver.dead_letters();
     let found: Vec<_> = letters
         .iter()
@@ -330,15 +326,12 @@ fn what_cannot_be_acknowledged_is_dead_lettered_with_the_reason() {
         .collect();
     let unknown = "object \"shop.example.com\" is not known";
     let normal = "the verdict of object \"shop.example.com\" is CLEAR, which needs no attention";
-    let earlier = crate::runtime::task::processor::EARLIER_RELEASE;
     assert_eq!(
         found,
         [
             ("nothing-to-acknowledge", unknown),
             ("nothing-to-acknowledge", unknown),
             ("nothing-to-acknowledge", normal),
-            ("earlier-release", earlier),
-            ("earlier-release", earlier),
         ]
     );
 }

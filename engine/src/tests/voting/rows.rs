@@ -1,14 +1,19 @@
 //! The rows of objects: what users have stored can be read by every later release.
 
 use crate::{
-    runtime::task::processor::Value as _,
+    runtime::{
+        store::{OBJECT, row_key},
+        task::{processor::Value as _, timers},
+    },
     scenario::Opinion,
     voting::{
         object::{CurrentState, Object, OverrideRow, StoredObject, VoteOutcome},
         processor::view,
     },
 };
-use common::schema::{Acknowledgement, CheckFields, Evidence, SetAcknowledgement, Silence};
+use common::schema::{
+    Acknowledgement, CheckFields, Evidence, ObjectState, SetAcknowledgement, Silence,
+};
 
 use super::*;
 
@@ -192,19 +197,23 @@ const WITH_INCIDENT: &[u8] = b"\x06\x01\xc0\xc9\xb2\xfe\xf9b\x01\x01\x01\x01\x01
     b\x02\x84\xa0\xab\xfe\xf9b\x02\x02\nflood\x02\x00\x00\x00\x00\x00 \x8c@\x00";
 
 #[test]
-fn incidents_are_stored_only_if_all_instances_can_read_them() {
-    for (layout, expected) in [(5, WITH_HISTORY), (6, WITH_INCIDENT)] {
-        let mut driver = driver(majority::Rules::default());
-        driver.run_release_with(layout);
-        history(&mut driver);
-        let written = row(&driver.value(SITE).unwrap());
-        assert_eq!(
-            written.escape_ascii().to_string(),
-            expected.escape_ascii().to_string()
-        );
-        let read = view::stored_state::<Sites>(SITE, expected).unwrap();
-        assert_eq!(read, driver.transitions().pop().unwrap().1);
-        assert_eq!(read.unwrap().incident.is_some(), layout == 6);
+fn a_history_is_read_with_and_without_its_incident() {
+    let mut driver = driver(majority::Rules::default());
+    history(&mut driver);
+    assert_eq!(
+        row(&driver.value(SITE).unwrap()).escape_ascii().to_string(),
+        WITH_INCIDENT.escape_ascii().to_string()
+    );
+    let with_incident = driver.transitions().pop().unwrap().1.unwrap();
+    let without_incident = ObjectState {
+        incident: None,
+        ..with_incident.clone()
+    };
+    for (expected, state) in [
+        (WITH_HISTORY, without_incident),
+        (WITH_INCIDENT, with_incident),
+    ] {
+        assert_eq!(view::stored_state::<Sites>(SITE, expected), Ok(Some(state)));
         assert_eq!(StoredObject::decode(expected).unwrap().transitions.len(), 4);
         for cut in 0..expected.len() {
             assert!(
@@ -289,15 +298,10 @@ fn mute_and_withdraw(driver: &mut TestDriver<Sites>) -> [Vec<u8>; 2] {
 }
 
 #[test]
-fn mutes_and_withdrawals_are_stored() {
+fn mutes_and_withdrawals_are_read() {
     let mut driver = driver(majority::Rules::default());
-    driver.run_release_with(9);
     let scenario = Sites::majority(majority::Rules::default());
-    let written = mute_and_withdraw(&mut driver);
-    assert_eq!(
-        written.map(|row| row.escape_ascii().to_string()),
-        [WITH_EXCLUSIONS, &[PARTITION, &[0]].concat()].map(|row| row.escape_ascii().to_string())
-    );
+    mute_and_withdraw(&mut driver);
     assert_eq!(
         view::state(
             &scenario,
@@ -316,13 +320,36 @@ fn mutes_and_withdrawals_are_stored() {
     }
 }
 
+/// Restarts the driver on a store with the rows of one object and of its partition.
+fn store_row(driver: &mut TestDriver<Sites>, object: &[u8], partition: Option<&[u8]>) {
+    let key = row_key(OBJECT, SITE.as_bytes());
+    let due_ms = Object::<Sites>::timer_ms(object).unwrap();
+    let timer = timers::row_key(due_ms, SITE.as_bytes());
+    let rows = [
+        (&key[..], Some(object)),
+        (&b"p"[..], partition),
+        (&timer[..], Some(&[][..])),
+    ];
+    driver.store().apply(rows, 0, None).unwrap();
+    driver.crash();
+}
+
+#[test]
+fn a_mute_that_waits_outside_of_the_queue_reaches_its_objects() {
+    const AT: &[u8] = b"\x80\xa0\xab\xfe\xf9b";
+    const UNTIL: &[u8] = b"\xd0\xac\xac\xfe\xf9b";
+    let mut driver = driver(majority::Rules::default());
+    let partition = [PARTITION, &[1], AT, UNTIL].concat();
+    store_row(&mut driver, WITH_INCIDENT, Some(&partition));
+    driver.advance_to(T0 + 3);
+    let state = driver.state(SITE).unwrap();
+    assert!(state.votes.iter().map(|vote| &vote.agent_id).eq(["b"]));
+}
+
 #[test]
 fn an_alarm_from_before_the_upgrade_gets_its_incident() {
     let mut driver = driver(majority::Rules::default());
-    driver.run_release_with(5);
-    history(&mut driver);
-    assert_eq!(driver.incident_events(), []);
-    driver.run_release_with(6);
+    store_row(&mut driver, WITH_HISTORY, None);
     driver.advance_to(T0 + 30_000);
     for agent in ["a", "b"] {
         driver.report(SITE, &report(agent, UnderAttack, T0 + 30_000, 2));

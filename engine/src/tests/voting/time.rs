@@ -166,11 +166,6 @@ fn twins_agree() {
 }
 
 #[test]
-fn twins_agree_during_an_upgrade() {
-    Sites::twins().during_upgrade().assert_equal();
-}
-
-#[test]
 fn twins_agree_if_the_decision_depends_on_the_time() {
     Fading::<false>::twins().assert_equal();
 }
@@ -336,15 +331,6 @@ fn a_mute_ends_an_alarm_that_is_kept_after_an_outage() {
         (state.cause, state.incident.unwrap().phase),
         (Cause::Override, Phase::Calm)
     );
-}
-
-#[test]
-fn beside_release_0_4_no_row_has_a_grace_period() {
-    let mut site = Sites::site();
-    site.0.run_release_with(8);
-    site.send("ab", Clear, T0);
-    site.outage_until(BACK);
-    site.assert_published(&[("UNDETERMINED", T0 + MINUTE)]);
 }
 
 #[test]

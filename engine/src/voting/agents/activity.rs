@@ -140,20 +140,17 @@ impl AgentActivity {
         }
     }
 
-    #[doc(hidden)]
     pub fn missed_trouble(&self, now_ms: i64) -> Option<MissedTrouble> {
         let missed = self.missed.lock();
         missed.is_recent(now_ms).then(|| missed.clone())
     }
 
     /// What has become of the reports of each agent. Processors wait while the caller holds the guard.
-    #[doc(hidden)]
     pub fn fates(&self) -> MutexGuard<'_, RecentNames<Fates>> {
         self.fates.lock()
     }
 
     /// The agents that repeat their normal votes at a steady pace, each with its longest usual pause in ms.
-    #[doc(hidden)]
     pub fn regular_agents(&self, now_ms: i64) -> BTreeMap<String, i64> {
         self.paces
             .lock()

@@ -113,7 +113,7 @@ impl ChangeQueue {
         scope: ChangeScope,
         at_ms: i64,
     ) {
-        // Ids follow the time, so they also grow after an earlier release has written the row without its queue.
+        // Ids follow the time, so they also grow if a stored row has no queue.
         let id = ChangeId(at_ms.max(self.last_id.0.saturating_add(1)));
         (self.last_id, present.last_change) = (id, id);
         self.waiting.push(QueuedChange {

@@ -8,7 +8,6 @@ use crate::runtime::store::{Store, keys::PROCESSOR};
 
 pub mod activity;
 pub(crate) mod changes;
-#[doc(hidden)]
 pub mod missed;
 pub mod mutes;
 mod pace;
@@ -32,20 +31,19 @@ pub(crate) struct PartitionRow {
 pub(crate) enum ChangeProgress {
     #[default]
     Done,
-    /// A change beside a release without the queue. The range ends at the next end of a mute, or start or end of a silence; in
-    /// ms since 1970.
+    /// One change, with its time. Reading a row turns this into [`Self::Unknown`].
     Pending(std::ops::Range<i64>),
-    /// Release 0.4 or an import has written the row.
+    /// The row does not say, for example after an import. So a sweep checks all objects.
     Unknown,
 }
 
 impl PartitionRow {
-    /// Each release has appended its parts, and ignores those of later ones.
+    /// The row ends after its last part that is in use.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let Suppressions {
             mutes, silences, ..
         } = &self.present;
-        // A release that ignores the queue must check all objects.
+        // While the queue has changes, it replaces the progress.
         let progress = match self.queue.len() {
             0 => &self.progress,
             _ => &ChangeProgress::Unknown,
@@ -81,6 +79,8 @@ impl PartitionRow {
         }
         if row.queue.len() > 0 {
             row.progress = ChangeProgress::Done;
+        } else if row.progress != ChangeProgress::Done {
+            row.progress = ChangeProgress::Unknown;
         }
         Ok(row)
     }
@@ -96,7 +96,6 @@ pub fn mutes_in(store: &Store) -> anyhow::Result<mutes::Mutes> {
 }
 
 /// Like [`mutes_in`], for the silences for patterns.
-#[doc(hidden)]
 pub fn silences_in(store: &Store) -> anyhow::Result<PatternSilences> {
     let row = PartitionRow::decode(store.get(&[PROCESSOR])?.as_deref());
     Ok(row.map_err(anyhow::Error::msg)?.present.silences)

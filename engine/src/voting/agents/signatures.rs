@@ -49,7 +49,6 @@ pub struct SigningKeys {
 pub type Keyring = RwLock<SigningKeys>;
 
 /// Which check has made a record a dead letter. A replay has neither the clock nor the keys, so it cannot repeat all checks.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailedCheck {
     /// The record was too far in the future.
@@ -132,7 +131,6 @@ impl SigningKeys {
     }
 
     /// Does a command at this time of the log need a signature, even if reports do not?
-    #[doc(hidden)]
     #[must_use]
     pub fn guards_commands_at(&self, now_ms: i64) -> bool {
         !self.instances.is_empty()
@@ -145,7 +143,6 @@ impl SigningKeys {
     ///
     /// # Errors
     /// The signature is missing or wrong.
-    #[doc(hidden)]
     pub fn check_command(
         &self,
         value: &[u8],

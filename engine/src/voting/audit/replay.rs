@@ -67,7 +67,6 @@ pub(super) enum ReplayedValue {
 }
 
 /// Is this a record that only lets time pass?
-#[doc(hidden)]
 #[must_use]
 pub fn is_tick(record: &SourceRecord<'_>) -> bool {
     Tick::of(record).is_some() || Tick::is_stripped(record)
@@ -149,7 +148,6 @@ impl<S: Scenario> Replay<S> {
     }
 
     /// Begins with these mutes, whose commands are older than the first record.
-    #[doc(hidden)]
     pub fn set_mutes(&mut self, mutes: &Mutes) {
         self.task.processor_mut().partition.set_mutes(mutes);
     }
@@ -168,7 +166,6 @@ impl<S: Scenario> Replay<S> {
     }
 
     /// Like [`Self::feed`]. `is_copy` says whether the service has forwarded the record to this partition.
-    #[doc(hidden)]
     pub fn feed_marked(
         &mut self,
         record: &SourceRecord<'_>,

@@ -40,7 +40,6 @@ pub use super::votes::checks::Event;
 pub(crate) use checks::{CheckApplied, CheckRefusal, MAX_AGENT_BYTES, is_routine};
 pub use exclusions::Withdrawal;
 pub(crate) use row::{class_of_row, has_exclusions, split_class, verdict_of_row};
-#[doc(hidden)]
 pub use row::{has_incident, has_silence, is_overridden};
 pub use stored::{AgentVote, ExcludedVote, StoredCheck, StoredObject};
 
@@ -593,17 +592,9 @@ impl<S: Scenario> Object<S> {
         }
     }
 
-    /// Adds the last transition to the history. The first release cannot read a row with a history. So while an instance
-    /// of that release is running (`upgraded` is `false`), only objects that already have a history are changed.
-    pub(crate) fn remember(
-        &mut self,
-        replaced: &Replaced,
-        command: Option<HistoryCommand>,
-        upgraded: bool,
-    ) {
-        if let Some(now) = &self.current
-            && (upgraded || self.history.is_some())
-        {
+    /// Adds the last transition to the history.
+    pub(crate) fn remember(&mut self, replaced: &Replaced, command: Option<HistoryCommand>) {
+        if let Some(now) = &self.current {
             TransitionHistory::add(&mut self.history, replaced.0.as_ref(), now, command);
         }
     }

@@ -1,6 +1,6 @@
 //! The stored form of an object: its row.
 //!
-//! A row has the oldest layout that can hold the object, so that earlier releases can read as many rows as possible. The
+//! A row has the lowest layout that can hold the object, because that is the smallest. The
 //! tally is not stored, but computed when a row is read. A row with [`CHECKS_LAYOUT`] has the checks, and then a whole
 //! row of an older layout. A row with [`EXCLUSIONS_LAYOUT`] has the exclusions in the same way, and one with
 //! [`SECTIONS_LAYOUT`] has sections, each with a tag and a length.
@@ -33,9 +33,9 @@ use crate::{
     },
 };
 
-/// First byte of a row without an acknowledgement, a silence, evidence or a history. All releases can read such rows.
+/// First byte of a row without an acknowledgement, a silence, evidence or a history.
 const LAYOUT: u8 = 3;
-/// First byte of a row with an acknowledgement, a silence or evidence. The first release cannot read such rows.
+/// First byte of a row with an acknowledgement, a silence or evidence.
 const LAYOUT_WITH_EXTRAS: u8 = 4;
 /// First byte of a row with a history, and with the parts of [`LAYOUT_WITH_EXTRAS`].
 const LAYOUT_WITH_HISTORY: u8 = 5;
@@ -49,7 +49,7 @@ const SECTIONS_LAYOUT: u8 = 9;
 const HAS_FIRST: u8 = 1;
 const HAS_INCIDENT: u8 = 2;
 const HAS_HISTORY: u8 = 4;
-/// The tag of the section with the [`GracePeriod`]. [`Object::copy_expiry_ms`] may follow it there, which release 0.5 ignores.
+/// The tag of the section with the [`GracePeriod`]. [`Object::copy_expiry_ms`] may follow it there.
 const GRACE_SECTION: u8 = 1;
 /// The tag of the section with the [events](Checks::events) of the checks.
 const EVENTS_SECTION: u8 = 2;

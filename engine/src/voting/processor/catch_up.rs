@@ -70,9 +70,9 @@ impl<S: Scenario> ScenarioProcessor<S> {
         Ok(())
     }
 
-    /// Like [`Self::catch_up`]. Also decides again about an object that was stored under other settings, or that the mute of
-    /// an earlier release has not reached.
-    pub(super) fn revisit(
+    /// Like [`Self::catch_up`]. Also decides again about an object that was stored under other settings, or that a mute or
+    /// silence outside of the queue has not reached.
+    pub(super) fn catch_up_with_settings(
         &self,
         key: &[u8],
         context: &mut Context<'_, Object<S>>,

@@ -73,7 +73,6 @@ impl Census {
     }
 
     /// For each agent that has any: the number of its fresh votes for trouble on objects whose votes raise an alarm.
-    #[doc(hidden)]
     #[must_use]
     pub fn votes_in_alarms(&self) -> &BTreeMap<String, u64> {
         &self.in_alarms

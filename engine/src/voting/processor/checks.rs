@@ -1,7 +1,7 @@
 //! Processes reports about checks. An agent can run several checks of one object, such as `disk` and `http`, and its vote
 //! is the most serious of them. A check can also count events, and vote for trouble when there are enough.
 
-use common::schema::{Capability, Cause, CheckFields, events::EventSummary, urls::hide_queries};
+use common::schema::{Cause, CheckFields, events::EventSummary, urls::hide_queries};
 
 use super::{
     ScenarioProcessor,
@@ -12,7 +12,7 @@ use super::{
 use crate::{
     runtime::task::{
         objects::Entry,
-        processor::{EARLIER_RELEASE, Reason, Rejected},
+        processor::{Reason, Rejected},
     },
     voting::{
         object::{CheckApplied, CheckRefusal, MAX_AGENT_BYTES, Object, is_routine},
@@ -28,7 +28,6 @@ impl<S: Scenario> ScenarioProcessor<S> {
         &self,
         report: &AgentReport<'_, '_, S>,
         object: &Object<S>,
-        layout: u8,
     ) -> Result<Option<CheckFields>, Rejected> {
         let record = report.record;
         let agent_id = report.opinion.agent_id;
@@ -39,16 +38,8 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 format!("agent {agent_id}: {why}"),
             ));
         }
-        // An earlier release would take a single event for a whole vote, so events are refused while one is running.
-        if fields.events_needed.is_some() && !Capability::Events.is_in(layout)
-            || fields.event_window_ms.is_some() && !Capability::EventWindows.is_in(layout)
-        {
-            return Err(Rejected::new(Reason::EarlierRelease, EARLIER_RELEASE));
-        }
-        // An earlier release cannot read a row with checks. While one is running, reports count as plain votes.
-        let can_store = Capability::Checks.is_in(layout) || object.checks.is_some();
         let is_check = !fields.is_empty() || object.has_checks_of(agent_id.as_bytes());
-        Ok((can_store && is_check).then_some(fields))
+        Ok(is_check.then_some(fields))
     }
 
     /// Applies a report about a check to its object.

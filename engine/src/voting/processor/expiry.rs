@@ -3,8 +3,6 @@
 //! An object has one timer, for the earliest of all its expiries. A report that replaces a vote usually leaves the timer
 //! alone. The timer then fires too early, finds nothing, and is set again.
 
-use common::schema::Capability;
-
 use super::{findings::Findings, update::ObjectUpdate};
 use crate::voting::{object::Object, scenario::general::Scenario};
 
@@ -16,9 +14,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
     /// [`Self::expire`], which removes these votes.
     #[inline(always)]
     pub(super) fn begin_grace(&self, object: &mut Object<S>) {
-        if Capability::GracePeriods.is_in(self.layout) {
-            object.await_votes(&self.processor.scenario, self.clock, self.now_ms);
-        }
+        object.await_votes(&self.processor.scenario, self.clock, self.now_ms);
     }
 
     /// Stops waiting for the votes whose grace period is over. The grace period ends with its last awaited vote, which a

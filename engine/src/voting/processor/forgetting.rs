@@ -1,7 +1,7 @@
 //! Removes objects that have been idle for too long (`--forget-after`).
 //!
 //! An idle object has a timer for its removal. Objects that became idle under other settings have none, or one that is too
-//! late. The task finds them by [reading all rows](crate::runtime::task::processor::Processor::revisits) once after its start.
+//! late. The task finds them by [reading all rows](crate::runtime::task::hooks::TaskProcessor::revisits) once after its start.
 
 use super::ScenarioProcessor;
 use crate::{

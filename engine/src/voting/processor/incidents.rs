@@ -42,11 +42,10 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
                 let measured = measure();
                 incident.measure(measured.kind, whole(measured.rate), at_ms);
             }
-            _ if self.begins_incidents => object.trouble.begin(FirstAlarmReport {
+            _ => object.trouble.begin(FirstAlarmReport {
                 at_ms,
                 vote: to_u32(position.index()),
             }),
-            _ => {}
         }
     }
 
@@ -117,7 +116,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
                     object.acknowledgement = None;
                 }
             }
-            (None, IncidentInput::Alarm(verdict, severity)) if self.begins_incidents => {
+            (None, IncidentInput::Alarm(verdict, severity)) => {
                 self.begin_incident(object, verdict, severity);
             }
             (None, _) => {}
@@ -158,7 +157,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
 
     #[cold]
     fn begin_incident(&mut self, object: &mut Object<S>, verdict: &str, severity: Severity) {
-        // An alarm can be older than its incident if it began while an earlier release was running.
+        // A stored row can have an alarm without an incident.
         let began_ms = object.verdict_since_ms().unwrap_or(self.now_ms);
         let mut incident = Box::new(Incident::begin(self.key, verdict, severity, began_ms));
 

@@ -1,6 +1,6 @@
 //! The processor that runs a scenario: it reads reports and commands, and publishes changes of the state.
 
-use std::{cell::Cell, ops::Range, sync::Arc};
+use std::{cell::Cell, sync::Arc};
 
 use common::{
     avro::{AvroError, Decoder, Encoder, registry::Registry},
@@ -19,10 +19,8 @@ use super::{
 use crate::{
     runtime::task::{
         epoch::Outputs,
-        processor::{
-            Context, Event, Failure, KeyOutputs, Processor, ProcessorRow, ProducerTime, Reason,
-            Rejected, TaskDuties, TaskRequest, Value as _,
-        },
+        hooks::{KeyOutputs, ProcessorRow, ProducerTime, TaskDuties, TaskProcessor},
+        processor::{Context, Event, Failure, Reason, Rejected, Value as _},
         published::{Difference, Fingerprints},
         rules_id::RulesId,
     },
@@ -30,7 +28,6 @@ use crate::{
 };
 
 mod catch_up;
-#[doc(hidden)]
 pub mod census;
 mod changes;
 mod checks;
@@ -49,7 +46,6 @@ mod partition;
 mod reconcile;
 pub(super) mod repair;
 mod reports;
-#[doc(hidden)]
 pub mod routine;
 mod silences;
 mod update;
@@ -182,7 +178,6 @@ impl<S: Scenario> Codecs<S> {
     ///
     /// # Errors
     /// Says why the record would become a dead letter.
-    #[doc(hidden)]
     pub fn identify(
         &self,
         scenario: &S,
@@ -229,7 +224,7 @@ pub struct ScenarioProcessor<S: Scenario> {
     pub(crate) forget_after_ms: Option<i64>,
     rules: RulesId,
     pub(crate) threshold: TroubleThreshold,
-    /// See [`Processor::set_new_rules`].
+    /// See [`TaskProcessor::set_new_rules`].
     new_rules_ms: Option<i64>,
     /// An incident is over when its object has been normal for this time, in ms.
     pub(crate) calm_for_ms: i64,
@@ -278,7 +273,6 @@ impl<S: Scenario> ScenarioProcessor<S> {
     }
 
     /// Says whether reports are copied from another topic. That changes no state, but only which warnings a late report causes.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_source_topic(mut self, has_source_topic: bool) -> Self {
         self.has_source_topic = has_source_topic;
@@ -315,7 +309,6 @@ impl<S: Scenario> ScenarioProcessor<S> {
     }
 
     /// Sets where the processor notes which agents it hears.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_activity(mut self, activity: Arc<AgentActivity>) -> Self {
         self.activity = Some(activity);
@@ -323,7 +316,6 @@ impl<S: Scenario> ScenarioProcessor<S> {
     }
 
     /// With `keys`, records count only if they are signed with one of them.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_signatures(mut self, keys: Option<Arc<Keyring>>) -> Self {
         self.keys = keys;
@@ -331,7 +323,6 @@ impl<S: Scenario> ScenarioProcessor<S> {
     }
 
     /// Commands count only if an instance has signed them, from the time that `keys` name.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_signed_commands(mut self, keys: Arc<Keyring>) -> Self {
         self.command_keys = keys;
@@ -346,14 +337,12 @@ impl<S: Scenario> ScenarioProcessor<S> {
     }
 
     /// Sets the fingerprint of the rules, by which `verify` finds those that were in force.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_rules_id(self, rules_id: u64) -> Self {
         self.with_rules(RulesId::new(rules_id, 0))
     }
 
     /// Like [`Self::with_rules_id`], with the meaning of the rules.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_rules(mut self, rules: RulesId) -> Self {
         self.rules = rules;
@@ -361,7 +350,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
     }
 }
 
-impl<S: Scenario> Processor for ScenarioProcessor<S> {
+impl<S: Scenario> TaskProcessor for ScenarioProcessor<S> {
     type Value = Object<S>;
 
     const TASK_DUTIES: TaskDuties = TaskDuties {
@@ -381,7 +370,6 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
     ) -> Result<(), Failure> {
         let mut record = match event {
             Event::Timer { key, due_ms } => return self.catch_up(key, Some(due_ms), context),
-            Event::Revisit { key } => return self.revisit(key, context),
             Event::Record(record) => record,
             Event::Raw(_) => unreachable!("a scenario does not ask for raw records"),
         };
@@ -390,14 +378,6 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
             || self.threshold.is_set()
             || context.timers.is_due(context.now_ms)
         {
-            if self
-                .partition
-                .unqueued()
-                .is_some_and(|change| change.end <= context.now_ms)
-            {
-                context.request = Some(TaskRequest::Defer);
-                return Ok(());
-            }
             self.catch_up(record.key, None, context)?;
         }
         if record.schema.name != self.codecs.report.name() {
@@ -450,20 +430,20 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
         self.watches_idle_objects() || !self.partition.is_done() || self.new_rules_ms.is_some()
     }
 
+    fn revisit(&mut self, key: &[u8], context: &mut Context<'_, Object<S>>) -> Result<(), Failure> {
+        self.catch_up_with_settings(key, context)
+    }
+
     fn revisited(&mut self) {
         self.partition.end_sweep();
     }
 
-    fn pending_change(&self) -> Option<Range<i64>> {
-        self.partition.pending()
+    fn pending_change_ms(&self) -> Option<i64> {
+        self.partition.pending_change_ms()
     }
 
     fn settled(&mut self, at_ms: i64) {
         self.partition.remove_expired(at_ms);
-    }
-
-    fn rules_id(&self) -> u64 {
-        self.rules.spelling
     }
 
     fn identify_rules(&self) -> RulesId {
@@ -488,10 +468,6 @@ impl<S: Scenario> Processor for ScenarioProcessor<S> {
 
     fn is_urgent(&self, row: &[u8]) -> bool {
         has_incident(row)
-    }
-
-    fn needs_signatures(&self) -> bool {
-        self.keys.is_some() || self.command_keys.read().commands_from_ms.is_some()
     }
 
     fn load_row(&mut self, row: Option<&[u8]>) -> Result<(), String> {

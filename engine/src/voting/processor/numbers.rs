@@ -17,7 +17,6 @@ impl<S: Scenario> Codecs<S> {
     ///
     /// # Errors
     /// One sentence that says what is wrong with the row.
-    #[doc(hidden)]
     pub fn quote_numbers(
         &self,
         scenario: &S,

@@ -1,32 +1,29 @@
 //! The state of a processor that belongs to no single object: the mutes, the silences for patterns, and the guard against copied
 //! records.
 //!
-//! Changes of the mutes or silences wait in [a queue](crate::voting::agents::changes). Beside a release without it, there is one change at a
-//! time, and the next one waits for the sweep.
-
-use std::ops::Range;
+//! Changes of the mutes or silences wait in [a queue](crate::voting::agents::changes).
 
 use common::{
     avro::Encoder,
-    schema::{Capability, MutesInForce, RULES_KEY, SetPatternSilence},
+    schema::{MutesInForce, RULES_KEY, SetPatternSilence},
 };
 
 use super::changes::ObjectKey;
 use crate::{
     runtime::task::{
         epoch::{Destination, Outputs},
-        processor::{Context, ProcessorRow, Reason, Rejected, TaskRequest, Value as _},
+        hooks::ProcessorRow,
+        processor::{Context, Reason, Rejected, TaskRequest, Value as _},
     },
     voting::{
         agents::{
             ChangeProgress, PartitionRow,
             changes::{Change, ChangeId, ChangeScope, Suppressions},
-            mutes::{Mutes, end_ms},
+            mutes::Mutes,
             signatures::ReplayGuard,
         },
         object::Object,
         scenario::general::Scenario,
-        silences::PatternSilences,
     },
 };
 
@@ -60,11 +57,6 @@ impl PartitionState {
         &self.row.present.mutes
     }
 
-    #[inline(always)]
-    pub(super) fn silences(&self) -> &PatternSilences {
-        &self.row.present.silences
-    }
-
     /// For a replay that begins in the middle of the reports topic.
     pub(crate) fn set_mutes(&mut self, mutes: &Mutes) {
         if self.row.present.mutes != *mutes {
@@ -77,33 +69,20 @@ impl PartitionState {
         &self.row.present
     }
 
-    /// See [`ChangeProgress::Pending`].
-    #[inline(always)]
-    pub(super) fn unqueued(&self) -> Option<&Range<i64>> {
-        match &self.row.progress {
-            ChangeProgress::Pending(change) => Some(change),
-            _ => None,
-        }
-    }
-
     /// Is there a change that has not reached all objects?
     #[inline(always)]
     pub(super) fn has_changes(&self) -> bool {
-        self.row.queue.len() > 0 || self.unqueued().is_some()
+        self.row.queue.len() > 0
     }
 
-    /// From the oldest such change to the time from which on events must wait for the sweep.
-    pub(super) fn pending(&self) -> Option<Range<i64>> {
-        let queued = self.row.queue.first_ms().map(|at_ms| at_ms..i64::MAX);
-        queued.or_else(|| self.unqueued().cloned())
+    /// The time of the oldest such change.
+    pub(super) fn pending_change_ms(&self) -> Option<i64> {
+        self.row.queue.first_ms()
     }
 
     /// The changes that an object has yet to take if its last one has this id.
     pub(super) fn changes_after(&self, id: ChangeId) -> impl Iterator<Item = Change<'_>> {
-        let unqueued = self
-            .unqueued()
-            .map(|change| Change::to(self.present(), change.start));
-        self.row.queue.after(id, self.present()).chain(unqueued)
+        self.row.queue.after(id, self.present())
     }
 
     /// Have the mutes and silences reached all objects?
@@ -119,12 +98,9 @@ impl PartitionState {
         self.swept = self.row.queue.len();
     }
 
-    /// Must a command wait before it changes the mutes or silences? Without the queue, all that was due must be done first.
-    pub(super) fn must_wait(&self, layout: u8, has_due_work: bool) -> bool {
-        match Capability::ChangeQueue.is_in(layout) {
-            true => self.unqueued().is_some() || self.row.queue.is_full(),
-            false => has_due_work || self.has_changes(),
-        }
+    /// Must a command wait before it changes the mutes or silences?
+    pub(super) fn is_queue_full(&self) -> bool {
+        self.row.queue.is_full()
     }
 
     pub(super) fn change_mutes<S: Scenario>(
@@ -135,7 +111,7 @@ impl PartitionState {
         let mut next = self.unexpired(context.now_ms);
         change(&mut next.mutes)?;
         self.has_new_mutes = true;
-        context.request = self.change_to(next, ChangeScope::Mutes, context.layout, context.now_ms);
+        context.request = self.change_to(next, ChangeScope::Mutes, context.now_ms);
         Ok(())
     }
 
@@ -148,7 +124,7 @@ impl PartitionState {
         let applied = next.silences.apply(command);
         applied.map_err(|why| Rejected::new(Reason::Refused, why.to_string()))?;
         let scope = ChangeScope::Silence(command.id.clone());
-        context.request = self.change_to(next, scope, context.layout, context.now_ms);
+        context.request = self.change_to(next, scope, context.now_ms);
         Ok(())
     }
 
@@ -163,25 +139,18 @@ impl PartitionState {
         &mut self,
         next: Suppressions,
         mut scope: ChangeScope,
-        layout: u8,
         now_ms: i64,
     ) -> Option<TaskRequest> {
         let before = std::mem::replace(&mut self.row.present, next);
         let is_sweeping = self.has_changes();
         self.has_changed = true;
-        if Capability::ChangeQueue.is_in(layout) {
-            if std::mem::take(&mut self.row.progress) == ChangeProgress::Unknown {
-                scope = ChangeScope::Unknown;
-            }
-            self.row
-                .queue
-                .push(before, &mut self.row.present, scope, now_ms);
-            self.swept = self.swept.max(1);
-        } else {
-            let ends = self.mutes().active(now_ms).map(end_ms);
-            let next_ms = ends.chain(self.silences().next_change_ms(now_ms)).min();
-            self.row.progress = ChangeProgress::Pending(now_ms..next_ms.unwrap_or(i64::MAX));
+        if std::mem::take(&mut self.row.progress) == ChangeProgress::Unknown {
+            scope = ChangeScope::Unknown;
         }
+        self.row
+            .queue
+            .push(before, &mut self.row.present, scope, now_ms);
+        self.swept = self.swept.max(1);
         (!is_sweeping).then_some(TaskRequest::Revisit)
     }
 

@@ -10,7 +10,10 @@ use common::{
 
 use super::{ScenarioProcessor, findings::Findings, update::ObjectUpdate, view};
 use crate::{
-    runtime::task::processor::{Context, Failure, KeyOutputs},
+    runtime::task::{
+        hooks::KeyOutputs,
+        processor::{Context, Failure},
+    },
     voting::{
         object::{CurrentState, Object, OverrideRow, history::TransitionHistory, verdict_index},
         scenario::general::Scenario,

@@ -9,7 +9,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::{ScenarioProcessor, reconcile, update::ObjectUpdate, view};
 use crate::{
     runtime::task::{
-        processor::{Context, Failure, KeyOutputs},
+        hooks::KeyOutputs,
+        processor::{Context, Failure},
         published::Difference,
     },
     voting::{
@@ -67,7 +68,7 @@ pub(super) fn of_state(value: &[u8]) -> Option<u64> {
     Some(fingerprint(verdict, since_ms, version))
 }
 
-/// See [`Processor::repair`](crate::runtime::task::processor::Processor::repair).
+/// See [`TaskProcessor::repair`](crate::runtime::task::hooks::TaskProcessor::repair).
 pub(super) fn repair<S: Scenario>(
     processor: &ScenarioProcessor<S>,
     difference: &Difference,

@@ -2,7 +2,7 @@
 
 use common::{
     process::time::other_unit,
-    schema::{Capability, Cause, CheckFields, urls::hide_queries},
+    schema::{Cause, CheckFields, urls::hide_queries},
 };
 
 use super::{
@@ -117,8 +117,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             context.process_under(key);
             return Ok(());
         }
-        // A forwarded vote is marked in its row, which an earlier release could not read.
-        let is_forwarded = context.is_copy() && context.all_have(Capability::GracePeriods);
+        let is_forwarded = context.is_copy();
         let (mut update, objects) = ObjectUpdate::begin(self, report.record.key, context);
         update.is_copy = is_forwarded;
         let entry = objects.entry(report.record.key)?;
@@ -186,7 +185,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         // The fields of a check are not in the scenario's own schema. A report without them can still be about the
         // agent's unnamed check.
         if (!self.codecs.report.is_same(report.record.schema) || object.checks.is_some())
-            && let Some(fields) = self.check_fields(report, object, update.layout)?
+            && let Some(fields) = self.check_fields(report, object)?
         {
             return Ok(Placement::Check(fields));
         }
@@ -296,7 +295,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         position: VotePosition,
         report: &AgentReport<'_, '_, S>,
     ) {
-        if update.upgraded && !object.is_normal() {
+        if !object.is_normal() {
             evidence::raise(
                 &mut object.evidence,
                 self.scenario.measurement(report.decoded),

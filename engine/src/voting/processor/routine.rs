@@ -86,7 +86,6 @@ impl Routine {
 
 /// When the verdict of the object in a stored row ends unless agents report again, in ms since 1970. `None` if it has no end, or
 /// if the row is damaged.
-#[doc(hidden)]
 #[must_use]
 pub fn until_ms<S: Scenario>(scenario: &S, codecs: &Codecs<S>, row: &[u8]) -> Option<i64> {
     end_ms(Object::<S>::decode(row).ok()?, codecs.judge(scenario))

@@ -3,7 +3,7 @@
 //! [`ObjectUpdate::finish`] lists the steps. The step of a feature is in that feature's file, such as `expiry.rs`, `mutes.rs` or
 //! `incidents.rs`, and returns its [`Findings`].
 
-use common::schema::{Capability, Cause};
+use common::schema::Cause;
 
 use super::{
     ScenarioProcessor, evidence,
@@ -29,16 +29,10 @@ pub(crate) struct ObjectUpdate<'a, S: Scenario> {
     pub(crate) now_ms: i64,
     /// The mutes and silences at `now_ms`.
     pub(crate) suppressions: &'a Suppressions,
-    /// See [`Context::upgraded`].
-    pub(crate) upgraded: bool,
-    /// Can all running instances read a row with an incident? If not, only existing incidents go on.
-    pub(crate) begins_incidents: bool,
     /// The operator's command that changes the object, if any. It becomes part of the object's history.
     pub(crate) command: Option<HistoryCommand>,
     /// Is the change a report that was forwarded from another partition?
     pub(crate) is_copy: bool,
-    /// Says which [capabilities](Capability) all running instances have.
-    pub(super) layout: u8,
     pub(crate) clock: &'a LogClock,
     pub(super) timers: &'a mut Timers,
     pub(crate) outputs: &'a mut Outputs,
@@ -57,11 +51,8 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             key,
             now_ms: context.now_ms,
             suppressions: processor.partition.present(),
-            upgraded: context.upgraded,
-            begins_incidents: context.all_have(Capability::Incidents),
             command: None,
             is_copy: false,
-            layout: context.layout,
             clock: context.clock,
             timers: &mut *context.timers,
             outputs: &mut *context.outputs,
@@ -134,7 +125,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
                 current.cause = Cause::Vote;
             }
         }
-        object.remember(&replaced, self.command.take(), self.upgraded);
+        object.remember(&replaced, self.command.take());
         if found.is_new_outage {
             object.restart_verdict(self.now_ms);
         }
@@ -152,7 +143,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         }
         let why = object.explain(self.processor.judge(), self.object_id(), self.now_ms);
         self.emit(object, &why);
-        if is_normal || !self.upgraded {
+        if is_normal {
             object.evidence = None;
         }
     }

@@ -347,14 +347,12 @@ pub fn agents_needed<S: Scenario>(
 
 /// The smallest number of agents with the weight 1 that can raise an alarm about a new object. `None` if 100 are too few, for
 /// example because the scenario also needs time.
-#[doc(hidden)]
 pub fn fewest_agents_for_alarm<S: Scenario>(scenario: &S, now_ms: i64) -> Option<usize> {
     agents_for_alarm(scenario, &[], now_ms)
 }
 
 /// Like [`fewest_agents_for_alarm`], if the first agents that vote have these `weights`. A routine verdict, such as a ban, counts
 /// as an alarm.
-#[doc(hidden)]
 pub fn agents_for_alarm<S: Scenario>(scenario: &S, weights: &[u32], now_ms: i64) -> Option<usize> {
     let mut fewest = None;
     // High votes are usually the most serious ones. Each later vote is only tried with fewer agents.
@@ -429,7 +427,6 @@ pub fn count<S: Scenario>(
 ///
 /// # Errors
 /// If the store fails.
-#[doc(hidden)]
 pub fn digest<S: Scenario>(
     store: &Store,
     is_wanted: impl Fn(&str) -> bool,
@@ -446,14 +443,12 @@ pub fn digest<S: Scenario>(
 }
 
 /// Does the stored vote with this index report trouble?
-#[doc(hidden)]
 pub fn is_trouble<S: Scenario>(scenario: &S, vote: u8) -> bool {
     let threshold = TroubleThreshold(scenario.trouble_from());
     S::Vote::from_index(vote).is_some_and(|vote| threshold.is_reached_by(vote))
 }
 
 /// Is this verdict an alarm, or routine?
-#[doc(hidden)]
 pub fn is_finding<V: common::schema::Verdict>(verdict: V) -> bool {
     verdict.severity() != Severity::Normal || verdict.is_routine()
 }
@@ -463,7 +458,6 @@ pub fn is_finding<V: common::schema::Verdict>(verdict: V) -> bool {
 ///
 /// # Errors
 /// If the store fails.
-#[doc(hidden)]
 pub fn scan_findings<S: Scenario>(
     store: &Store,
     mut visit: impl FnMut(&[u8], &str),

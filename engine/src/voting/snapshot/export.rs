@@ -73,7 +73,7 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
     })
 }
 
-/// An index without a name becomes a text such as `#2`. Releases before 0.5 let a rollback remove a verdict that rows have.
+/// An index without a name becomes a text such as `#2`. Without a manifest, rows can have a verdict that the rules lack.
 fn name(index: u8, names: &[String]) -> String {
     let found = names
         .get(usize::from(index))

@@ -52,7 +52,6 @@ impl FileSchemas {
     }
 
     /// Adds the schemas to the cache of `registry`, under the ids that imported records have.
-    #[doc(hidden)]
     pub fn add_to(&self, registry: &common::avro::registry::Registry) -> Result<()> {
         for schema in self.0.values().flatten() {
             let known = registry.known(schema.id);
@@ -76,7 +75,6 @@ impl FileSchemas {
 
 impl ExportedObject {
     /// Replaces what the file's silences for patterns meant for the object by what `silences` mean at `now_ms`.
-    #[doc(hidden)]
     pub fn follow_silences(&mut self, silences: &PatternSilences, now_ms: i64) {
         let schedule = silences.schedule(self.id.as_bytes(), now_ms);
         let change_ms = schedule.as_ref().map(|schedule| schedule.next_ms);
@@ -85,7 +83,6 @@ impl ExportedObject {
     }
 
     /// An object without any data.
-    #[doc(hidden)]
     #[must_use]
     pub fn empty(id: String) -> Self {
         Self {

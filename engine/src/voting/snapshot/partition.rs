@@ -121,7 +121,7 @@ impl ExportedPartition {
         Ok(found)
     }
 
-    /// Are these the rows of one commit? The arguments are those of [`Self::of`]. Releases before 0.5 wrote nothing that shows it.
+    /// Are these the rows of one commit? The arguments are those of [`Self::of`]. Without the row of the clock, nothing shows it.
     #[must_use]
     pub fn is_one_commit(number: u32, rows: &BTreeMap<Vec<u8>, Vec<u8>>, digest: u64) -> bool {
         let row = |key: &[u8]| rows.get(key).map(Vec::as_slice);
@@ -194,7 +194,7 @@ impl ExportedPartition {
             })
     }
 
-    /// Is this the row of the clock, and has an earlier release written objects after it? Such a row must not be passed to
+    /// Is this the row of the clock, and were objects written after it? Such a row must not be passed to
     /// [`Self::of`]. The offsets are those of the changelog.
     #[must_use]
     pub fn is_outdated_clock(key: &[u8], offset: i64, last_object_offset: i64) -> bool {

@@ -1,6 +1,7 @@
 use common::kafka::topics::TopicSettings;
 
 use super::*;
+use crate::policy::recipient::Recipient;
 use crate::{
     delivery::templates,
     policy::{
@@ -101,7 +102,7 @@ fn the_journal_of_the_previous_release_is_continued() {
     let lines = include_str!("../../../golden/journal-without-incidents.txt").lines();
     let rows = lines.filter_map(|line| line.split_once(' '));
     let mut rows = rows.map(|(k, v)| (k.into(), v.into())).collect();
-    let moved = remove_urls(&mut rows).unwrap();
+    let moved = legacy::remove_urls(&mut rows).unwrap();
     let deleted = moved.iter().filter(|(_, value)| value.is_none());
     assert_eq!((moved.len(), deleted.count()), (4, 2));
     assert!(rows.keys().all(|key| !key.contains("://")));

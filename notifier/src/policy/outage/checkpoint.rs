@@ -18,7 +18,7 @@ pub(crate) struct OutageCheckpoint {
     pub outages: Vec<StoredOutage>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gaps: Vec<(OutageScope, Gap)>,
-    /// Like `outages`, for [`OutageScope::Disk`]. Earlier releases would refuse it there.
+    /// Like `outages`, for [`OutageScope::Disk`].
     #[serde(default, rename = "warnings", skip_serializing_if = "Vec::is_empty")]
     pub low_disks: Vec<StoredOutage>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

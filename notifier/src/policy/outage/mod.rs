@@ -54,7 +54,7 @@ impl OutageScope {
     }
 }
 
-/// Why alarms cannot get through. Earlier releases refuse a journal with another variant, so further causes go into
+/// Why alarms cannot get through. The previous release refuses a journal with another variant, so further causes go into
 /// [`ProbeFailure::problem`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -11,7 +11,7 @@ use super::{ApplicationProbe, OutageDetector, OutageScope, ProbeFailure, ProbeRo
 pub(crate) struct WorkPlan {
     /// The work in the service's latest response.
     announced: Option<PlannedWork>,
-    /// When the silences in that response were last changed. Release 0.8 does not report or store it.
+    /// When the silences in that response were last changed. A stored checkpoint can lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     changed_ms: Option<i64>,
 }

@@ -32,7 +32,7 @@ const MAX_OPEN: usize = 10;
 pub(crate) enum WarningKind {
     ReportsLost,
     LoginRefused,
-    /// Too few steady agents are left. Release 0.7 had one such warning for each silent agent.
+    /// Too few steady agents are left. A stored warning can also be about one agent.
     AgentSilent,
     /// Alarms rest on the votes of a silent agent.
     StaleVotes,

@@ -334,19 +334,6 @@ fn bad_values_become_dead_letters() {
     assert_eq!(site.dead_letters(), [""; 0]);
 }
 
-#[test]
-fn checks_are_stored_only_if_all_instances_can_read_them() {
-    let mut site = Site::new();
-    site.0.run_release_with(6);
-    site.send("ab", "DOWN", &check("probe"));
-    site.send("ab", "UP", &check("slow"));
-    assert_eq!(site.state().verdict, "UP", "the last report counts");
-    site.0.run_earlier_release(false);
-    site.send("ab", "DOWN", &check("probe"));
-    site.send("ab", "UP", &check("slow"));
-    assert_eq!(site.state().verdict, "DOWN");
-}
-
 /// The latest report about each check of each agent: its time, whether it says DOWN, and until when it holds.
 #[derive(Default)]
 struct Model(BTreeMap<(&'static str, &'static str), (i64, bool, Option<i64>)>);

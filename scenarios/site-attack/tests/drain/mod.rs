@@ -50,6 +50,7 @@ pub(crate) struct Drain<S: Scenario> {
     fleet: Generator,
     encoder: Encoder<SiteAttackReport>,
     key: SigningKey,
+    is_signed: bool,
     slots: u64,
     now_ms: i64,
     offset: i64,
@@ -99,6 +100,7 @@ impl<S: Scenario> Drain<S> {
             fleet: Generator::new(fleet(objects, agents), 1, START_MS),
             encoder: Encoder::new(report),
             key,
+            is_signed: signed,
             slots: 0,
             now_ms: START_MS,
             offset: 0,
@@ -146,8 +148,10 @@ impl<S: Scenario> Drain<S> {
                     key: Some(key),
                     value: Some(value),
                 };
-                self.task.set_signature(|| Some(signature));
-                let progress = self.task.process(&record, &mut self.schemas, self.now_ms);
+                let signature = self.is_signed.then_some(&signature[..]);
+                let progress =
+                    self.task
+                        .process_signed(&record, signature, &mut self.schemas, self.now_ms);
                 assert_eq!(progress.expect("it goes on"), ProcessOutcome::Done);
                 self.offset += 1;
             }

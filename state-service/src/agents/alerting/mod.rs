@@ -41,18 +41,15 @@ const MAX_SILENT_AGENTS: usize = 200;
 /// What the instances have noticed.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct AlertingFacts {
-    /// Release 0.6 names an agent beside the problem.
-    problems: Vec<(Option<String>, AlertingProblem)>,
+    /// Instances exchange each problem as a pair, whose first part is always null.
+    problems: Vec<((), AlertingProblem)>,
     last_counted_ms: Option<i64>,
     /// For each agent: when it was last heard, and its addresses.
     heard: BTreeMap<String, (i64, BTreeSet<String>)>,
-    /// `None` from release 0.6.
-    roster: Option<Roster>,
+    roster: Roster,
     /// The last loss of each agent.
-    #[serde(default)]
     losses: BTreeMap<String, Loss>,
     /// For each agent: the number of alarms that it votes for.
-    #[serde(default)]
     votes_in_alarms: BTreeMap<String, u64>,
     missed: Option<MissedTrouble>,
     #[serde(flatten)]
@@ -69,7 +66,7 @@ pub(super) struct Application<'a> {
     pub(super) behind_ms: Option<i64>,
     /// The time until now in which the service could have heard each report. It is empty if there is none.
     pub(super) listening: Range<i64>,
-    /// `None` while not all agents are known.
+    /// `None` if the rules are not known.
     pub(super) agents_needed: Option<&'a AgentsNeeded>,
     pub(super) now_ms: i64,
 }
@@ -93,14 +90,9 @@ impl AlertingFacts {
     /// Begins with what this instance remembers of its last answer.
     pub(super) fn new(roster: Roster) -> Self {
         Self {
-            roster: Some(roster),
+            roster,
             ..Self::default()
         }
-    }
-
-    /// Does the instance say when the reports of each agent have counted? Those of earlier releases do not.
-    pub(super) fn has_roster(&self) -> bool {
-        self.roster.is_some()
     }
 
     /// Takes why an instance that has partitions is not ready.
@@ -183,7 +175,7 @@ impl AlertingFacts {
             ..RosterEntry::default()
         };
         self.last_counted_ms = self.last_counted_ms.max(entry.counted_ms);
-        self.roster.get_or_insert_default().add(agent_id, entry);
+        self.roster.add(agent_id, entry);
     }
 
     /// Takes the silences of a partition.
@@ -220,7 +212,7 @@ impl AlertingFacts {
     }
 
     fn add(&mut self, problem: AlertingProblem) {
-        self.problems.push((None, problem));
+        self.problems.push(((), problem));
     }
 
     fn add_loss(&mut self, agent_id: String, loss: Loss) {
@@ -241,9 +233,7 @@ impl AlertingFacts {
             own.0 = own.0.max(at_ms);
             own.1.extend(addresses);
         }
-        if let Some(roster) = &other.roster {
-            self.roster.get_or_insert_default().merge(roster);
-        }
+        self.roster.merge(&other.roster);
         for (agent_id, loss) in other.losses {
             self.add_loss(agent_id, loss);
         }
@@ -254,14 +244,12 @@ impl AlertingFacts {
 
     /// Judges the facts of all instances. Also returns the roster, with which the next answer must begin.
     pub(super) fn status(mut self, application: &Application<'_>) -> (AlertingStatus, Roster) {
-        let mut roster = self.roster.take().unwrap_or_default();
+        let mut roster = std::mem::take(&mut self.roster);
         let voters = Voters::find(&mut roster, self.heard.keys(), application);
         let silent: Vec<&String> = voters.silent(application).collect();
 
         let mut problems = Vec::from_iter(lag(application.behind_ms));
-        for (_, problem) in &self.problems {
-            problems.push(without_outage_for_losses(problem));
-        }
+        problems.extend(self.problems.iter().map(|((), problem)| problem.clone()));
         if application.behind_ms.is_some() {
             problems.extend(voters.judge(&mut roster, application));
         }
@@ -312,13 +300,6 @@ impl AlertingFacts {
         }
         problems
     }
-}
-
-/// An instance of release 0.6 says that repeated losses block alarms.
-fn without_outage_for_losses(problem: &AlertingProblem) -> AlertingProblem {
-    let mut problem = problem.clone();
-    problem.blocks_alarms &= problem.reason != ProblemReason::ReportsLost;
-    problem
 }
 
 /// Sorts the problems, and removes repeats and those beyond [`MAX_PROBLEMS`].

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 pub(super) struct WorkSchedule {
     planned_work: BTreeSet<PlannedWork>,
-    /// `None` without a partition, and from release 0.8. It is 0 if no silence was ever set.
+    /// `None` without a partition. It is 0 if no silence was ever set.
     silences_changed_ms: Option<i64>,
 }
 
@@ -30,9 +30,6 @@ impl WorkSchedule {
         match other.silences_changed_ms.cmp(&self.silences_changed_ms) {
             Ordering::Less => {}
             Ordering::Greater => *self = other,
-            Ordering::Equal if self.silences_changed_ms.is_none() => {
-                self.planned_work.extend(other.planned_work);
-            }
             // They differ only if an earlier request has not reached all partitions.
             Ordering::Equal => self.planned_work = &self.planned_work & &other.planned_work,
         }

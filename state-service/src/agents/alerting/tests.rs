@@ -399,23 +399,6 @@ fn lost_reports_block_nothing_and_end_by_themselves() {
 }
 
 #[test]
-fn the_losses_of_release_0_6_block_nothing() {
-    let problem = json!({"reason": "reports_lost", "blocks_alarms": true, "detail": "bad"});
-    let old = json!({"problems": [["a", problem]], "last_counted_ms": null, "heard": {}});
-    let facts: AlertingFacts = serde_json::from_value(old).unwrap();
-    assert!(!facts.has_roster());
-    let (status, _) = facts.status(&Application {
-        agents: &[],
-        unknown_senders: &[],
-        behind_ms: Some(0),
-        listening: 0..0,
-        agents_needed: None,
-        now_ms: 0,
-    });
-    assert!(!status.problems[0].blocks_alarms);
-}
-
-#[test]
 fn a_refused_login_shows_until_the_agents_at_its_address_are_heard() {
     for (address, path, at_ms, shows) in [
         ("192.0.2.1", "/v1/reports", 2_000, true),

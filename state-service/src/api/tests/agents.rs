@@ -100,17 +100,6 @@ async fn agents_are_listed_muted_and_withdrawn_at_any_instance() {
             .unwrap()
             .contains("check the spelling")
     );
-
-    app.instances[OTHER].set_layout(7);
-    for (line, body) in [
-        ("GET /v1/agents", NO_BODY),
-        ("PUT /v1/agents/a/mute", json!({})),
-        ("PUT /v1/objects/a/withdrawal", json!({"agent": "a"})),
-    ] {
-        app.call(line, body)
-            .await
-            .assert_problem(503, "earlier release");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,4 @@
 use super::*;
-use crate::cluster::client::HOP;
 
 /// Reports of one agent about this many objects, each with a `detail` of this length.
 fn reports(objects: usize, detail_bytes: usize) -> Value {
@@ -69,7 +68,7 @@ async fn large_requests_wait_and_small_ones_pass_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_objects_make_short_pages_except_for_an_earlier_release() {
+async fn large_objects_make_short_pages() {
     let app = TestApp::start(&[]).await;
     app.call("POST /v1/reports", reports(8, 200_000)).await;
     app.settle().await;
@@ -78,6 +77,4 @@ async fn large_objects_make_short_pages_except_for_an_earlier_release() {
     assert_eq!((length(&first), &first["next"]), (6, &json!("site-005")));
     let second = app.get("/v1/objects?after=site-005").await;
     assert_eq!((length(&second), &second["next"]), (2, &Value::Null));
-    let earlier = app.request(OWNER, "GET /v1/objects").header(HOP, "1");
-    assert_eq!(length(&send(earlier).await.body), 8);
 }

@@ -1,5 +1,3 @@
-use engine::runtime::store::FIRST_OBJECT_LAYOUT;
-
 use super::*;
 use crate::cluster::{batches::MAX_OBJECTS, client::HOP};
 
@@ -115,34 +113,6 @@ async fn a_batch_of_reads_has_a_line_for_each_object_and_a_limit() {
     send(batch(OWNER, MAX_OBJECTS + 1))
         .await
         .assert_problem(413, "at most 32");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn what_the_first_release_lacks_waits_for_the_upgrade() {
-    let app = TestApp::start(&[]).await;
-    app.vote("a.example", "CLEAR").await;
-    app.vote("b.example", "UNDER_ATTACK").await;
-    app.instances[OTHER].set_layout(FIRST_OBJECT_LAYOUT);
-    for line in [
-        "GET /v1/alarms",
-        "GET /v1/objects?incident=open",
-        "DELETE /v1/objects/a/silence",
-    ] {
-        app.call(line, NO_BODY)
-            .await
-            .assert_problem(503, "earlier release");
-    }
-    assert_eq!(
-        app.call("DELETE /v1/objects/a/override", NO_BODY)
-            .await
-            .status,
-        202
-    );
-    let page = app.get("/v1/objects?verdict=UNDER_ATTACK,CLEAR").await;
-    assert_eq!(
-        column(&page["objects"], "object_id"),
-        json!(["a.example", "b.example"])
-    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -125,15 +125,6 @@ async fn a_silence_that_would_do_nothing_is_refused() {
         json!({"expires_in": "1h"}),
     );
     answer.await.assert_problem(422, "/v1/silences");
-
-    app.instances[OTHER].set_layout(8);
-    for line in [
-        "DELETE /v1/silences/a",
-        "GET /v1/overrides",
-        "GET /v1/objects?search=a",
-    ] {
-        assert_eq!(app.call(line, NO_BODY).await.status, 503, "{line}");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

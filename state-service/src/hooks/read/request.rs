@@ -30,7 +30,7 @@ pub(crate) struct HookOptions {
 /// How events count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EventTiming {
-    /// Each is valid from its own time, and has no window. Earlier releases know only this.
+    /// Each is valid from its own time, and has no window. This applies while the registry lacks the schema with windows.
     Plain,
     /// Each is valid from its arrival, and has a window.
     Live,

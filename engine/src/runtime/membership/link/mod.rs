@@ -28,7 +28,6 @@ pub(crate) use leader::{claim_producer, publish};
 pub use spares::Spares;
 
 /// The key of the record in the plans topic that is not a plan. In it, the host describes the stored data.
-#[doc(hidden)]
 pub const MANIFEST_KEY: &str = "manifest";
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -347,7 +346,7 @@ fn on_instance(id: &[u8], row: Option<&[u8]>, on: &mut impl FnMut(MembershipUpda
     }
 }
 
-/// The plans topic also has the manifest, and can have the tombstones with which release 0.7 announced a repair.
+/// The plans topic also has the manifest, and can have tombstones with other keys.
 fn is_plan(key: Option<&[u8]>) -> bool {
     let others = [MANIFEST_KEY, "repair"];
     others.iter().all(|other| key != Some(other.as_bytes()))

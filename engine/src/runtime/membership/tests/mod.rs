@@ -6,7 +6,9 @@ mod writers;
 use std::collections::BTreeMap;
 
 use super::{assign::Placement, *};
-use crate::runtime::store::{FIRST_OBJECT_LAYOUT, OBJECT_LAYOUT};
+use crate::runtime::store::OBJECT_LAYOUT;
+
+const PREVIOUS_LAYOUT: u8 = common::schema::Capability::PREVIOUS_LAYOUT;
 
 const RULES: AssignmentRules = AssignmentRules {
     standbys: 0,
@@ -67,21 +69,6 @@ fn absence_is_measured_in_own_heartbeats() {
         cluster.is_present("a"),
         "an instance is always present to itself"
     );
-}
-
-#[test]
-fn a_lease_is_short_while_an_older_release_runs() {
-    let mut cluster = cluster("a", &[]);
-    let mut older = row("b", 1);
-    older.suspected_after = None;
-    cluster.on_row("b", Some(older));
-    for missed in 1..=GRACE {
-        let mut own = row("a", cluster.beat + 1);
-        own.suspected_after = Some(9);
-        cluster.on_row("a", Some(own));
-        let expected = if missed < GRACE { SUSPECTED_AFTER } else { 9 };
-        assert_eq!(cluster.take_returned().unwrap().suspected_after, expected);
-    }
 }
 
 #[test]
@@ -325,9 +312,9 @@ fn an_instance_that_cannot_read_the_plan_does_not_block_the_election() {
 }
 
 #[test]
-fn an_earlier_release_counts_until_it_has_left_or_cannot_come_back() {
+fn the_previous_release_counts_until_it_has_left_or_cannot_come_back() {
     let earlier = InstanceRow {
-        object_layout: FIRST_OBJECT_LAYOUT,
+        object_layout: PREVIOUS_LAYOUT,
         ..row("b", 2)
     };
     let mut cluster = cluster("a", &["b"]);
@@ -335,7 +322,7 @@ fn an_earlier_release_counts_until_it_has_left_or_cannot_come_back() {
     cluster.on_row("b", Some(earlier.clone()));
     for beat in 2..GRACE {
         cluster.on_row("a", Some(row("a", beat.into())));
-        assert_eq!(cluster.object_layout(), FIRST_OBJECT_LAYOUT, "beat {beat}");
+        assert_eq!(cluster.object_layout(), PREVIOUS_LAYOUT, "beat {beat}");
     }
     cluster.on_row("a", Some(row("a", u64::from(GRACE) + 1)));
     cluster.on_row("a", Some(row("a", u64::from(GRACE) + 2)));
@@ -346,11 +333,31 @@ fn an_earlier_release_counts_until_it_has_left_or_cannot_come_back() {
     );
 
     cluster.on_row("b", Some(earlier.clone()));
-    assert_eq!(cluster.object_layout(), FIRST_OBJECT_LAYOUT);
+    assert_eq!(cluster.object_layout(), PREVIOUS_LAYOUT);
     let left = InstanceRow {
         status: InstanceStatus::Left,
         ..earlier
     };
     cluster.on_row("b", Some(left));
     assert_eq!(cluster.object_layout(), OBJECT_LAYOUT);
+}
+
+#[test]
+fn an_instance_that_is_too_old_gets_no_partition_and_is_not_expected_to_lead() {
+    let mut cluster = cluster("b", &["c"]);
+    let old = InstanceRow {
+        object_layout: PREVIOUS_LAYOUT - 1,
+        ..row("a", 1)
+    };
+    cluster.on_row("a", Some(old.clone()));
+    assert!(cluster.too_old().keys().eq(["a"]));
+    assert!(cluster.should_take_lead());
+    assert!(cluster.next_plan(4).unwrap().members.keys().eq(["b", "c"]));
+
+    let left = InstanceRow {
+        status: InstanceStatus::Left,
+        ..old
+    };
+    cluster.on_row("a", Some(left));
+    assert!(cluster.too_old().is_empty());
 }

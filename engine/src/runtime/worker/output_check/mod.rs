@@ -25,7 +25,8 @@ use crate::{
         store::{Store, memory::MemoryPool},
         task::{
             clock::MAX_GAP_MS,
-            processor::{Failure, Processor},
+            hooks::TaskProcessor,
+            processor::Failure,
             published::{Difference, Fingerprints, OutputMark},
         },
         threads::spawn_thread,
@@ -105,7 +106,7 @@ pub(super) struct OutputCheck {
 
 impl OutputCheck {
     /// `None` if the outputs of this processor cannot be compared.
-    pub(super) fn new<P: Processor>(
+    pub(super) fn new<P: TaskProcessor>(
         settings: &WorkerSettings<P>,
         abort_hanging: Option<AbortHanging>,
     ) -> Option<Self> {
@@ -127,7 +128,7 @@ impl OutputCheck {
     }
 
     /// Call this for each new task.
-    pub(super) fn begin(&self, running: &mut RunningTask<impl Processor>) {
+    pub(super) fn begin(&self, running: &mut RunningTask<impl TaskProcessor>) {
         self.checker.written.offsets.reset(running.partition);
         running.task.doubt_outputs();
         let time = running.task.time();
@@ -149,7 +150,7 @@ impl OutputCheck {
     }
 
     /// Call this while no commit is under way. Returns `true` after a repair, which the caller must commit at once.
-    pub(super) fn poll<P: Processor>(
+    pub(super) fn poll<P: TaskProcessor>(
         &mut self,
         tasks: &mut BTreeMap<u32, RunningTask<P>>,
     ) -> Result<bool, Failure> {
@@ -166,7 +167,7 @@ impl OutputCheck {
         Ok(false)
     }
 
-    fn start_due<P: Processor>(&mut self, tasks: &BTreeMap<u32, RunningTask<P>>) {
+    fn start_due<P: TaskProcessor>(&mut self, tasks: &BTreeMap<u32, RunningTask<P>>) {
         let now = Instant::now();
         if !tasks
             .values()
@@ -189,7 +190,7 @@ impl OutputCheck {
 
     fn act(
         &self,
-        running: &mut RunningTask<impl Processor>,
+        running: &mut RunningTask<impl TaskProcessor>,
         request: &Request,
         finding: Result<Finding>,
     ) -> Result<bool, Failure> {
@@ -269,7 +270,7 @@ impl OutputCheck {
 }
 
 /// The task's next check, if it is due at the time `by` and can run.
-fn due_request<P: Processor>(running: &RunningTask<P>, by: Instant) -> Option<Request> {
+fn due_request<P: TaskProcessor>(running: &RunningTask<P>, by: Instant) -> Option<Request> {
     let check = running.check.as_ref().filter(|check| check.due <= by)?;
     let time = running.task.time();
     let known = match check.next {

@@ -22,7 +22,7 @@ use crate::{
 pub(super) fn admit<S: Scenario>(
     processor: &mut ScenarioProcessor<S>,
     scope: Scope,
-    needs: Capability,
+    needs: Option<Capability>,
     key: &str,
     record: &Record<'_>,
     context: &mut Context<'_, Object<S>>,
@@ -31,9 +31,7 @@ pub(super) fn admit<S: Scenario>(
     let conditions = record.read::<Conditions>()?;
     if scope == Scope::Partition {
         same_key::<S>(record.key, key)?;
-        let has_due_work =
-            context.timers.is_due(context.now_ms) || processor.new_rules_ms.is_some();
-        if processor.partition.must_wait(context.layout, has_due_work) {
+        if processor.partition.is_queue_full() {
             context.request = Some(TaskRequest::Defer);
             return Ok(false);
         }
@@ -52,7 +50,7 @@ pub(super) fn admit<S: Scenario>(
         )?;
     }
     check_conditions(&conditions, record, context)?;
-    if !context.all_have(needs) {
+    if needs.is_some_and(|capability| !context.all_have(capability)) {
         return Err(Rejected::new(Reason::EarlierRelease, EARLIER_RELEASE).into());
     }
     check_size(record)?;

@@ -7,6 +7,7 @@ pub(crate) mod connections;
 mod disk;
 mod healing;
 mod reads;
+mod releases;
 mod restorer;
 pub(crate) mod rounds;
 pub(crate) mod standbys;

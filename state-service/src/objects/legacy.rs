@@ -45,7 +45,7 @@ const OPERATOR: &str = "state-service";
 type FoundObject = (String, Vec<u8>);
 
 /// Searches each partition that this instance takes over, and moves what it finds. Never returns.
-pub(crate) async fn run(objects: Arc<ObjectService>) {
+pub(crate) async fn move_urls(objects: Arc<ObjectService>) {
     let query = &objects.cluster.query;
     let mut searched = BTreeSet::new();
     loop {
