@@ -5,13 +5,13 @@ use std::{
     net::IpAddr,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    str::FromStr,
     sync::Arc,
     time::SystemTime,
 };
 
 use anyhow::{Context as _, bail, ensure};
 use axum::http::HeaderName;
+use ipnet::IpNet;
 use serde::Deserialize;
 use tokio_native_tls::{TlsAcceptor, native_tls};
 
@@ -146,7 +146,7 @@ pub(super) struct AccessToken {
 pub(super) struct Proxy {
     /// The header that has the name of the user.
     pub(super) header: HeaderName,
-    addresses: Vec<Network>,
+    addresses: Vec<IpNet>,
     pub(super) roles: Roles,
 }
 
@@ -154,47 +154,17 @@ impl Proxy {
     /// Does a connection from this address come from the proxy?
     pub(super) fn is_at(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
-        self.addresses.iter().any(|network| network.has(address))
+        self.addresses
+            .iter()
+            .any(|network| network.contains(&address))
     }
 }
 
-/// A range of IP addresses, such as `10.0.0.0/8`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Network {
-    address: IpAddr,
-    /// Number of leading bits that an address must share.
-    bits: u32,
-}
-
-impl Network {
-    fn has(self, address: IpAddr) -> bool {
-        let (number, other, size) = match (self.address, address) {
-            (IpAddr::V4(a), IpAddr::V4(b)) => {
-                (u128::from(a.to_bits()), u128::from(b.to_bits()), 32)
-            }
-            (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits(), b.to_bits(), 128),
-            _ => return false,
-        };
-        let differs = (number ^ other).checked_shr(size - self.bits);
-        differs.unwrap_or_default() == 0
-    }
-}
-
-impl FromStr for Network {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is not an address such as 10.0.0.5 or 10.0.0.0/8");
-        let (address, bits) = match text.split_once('/') {
-            Some((address, bits)) => (address, Some(bits.parse().map_err(|_| wrong())?)),
-            None => (text, None),
-        };
-        let address: IpAddr = address.parse().map_err(|_| wrong())?;
-        let size = if address.is_ipv4() { 32 } else { 128 };
-        let bits = bits.unwrap_or(size);
-        (bits <= size)
-            .then_some(Self { address, bits })
-            .ok_or_else(wrong)
-    }
+/// Parses a network such as `10.0.0.0/8`, or a single address.
+fn network(text: &str) -> anyhow::Result<IpNet> {
+    let single = text.parse::<IpAddr>().map(IpNet::from);
+    let network = single.ok().or_else(|| text.parse().ok());
+    network.with_context(|| format!("{text:?} is not an address such as 10.0.0.5 or 10.0.0.0/8"))
 }
 
 fn roles(written: &[Role]) -> Roles {
@@ -294,13 +264,13 @@ impl AccessFile {
             tokens.insert(hash, AccessToken { name, roles });
         }
         let proxy = written.proxy.map(|proxy| {
-            let addresses = proxy.addresses.iter().map(|address| address.parse());
-            let addresses: Result<_, String> = addresses.collect();
+            let addresses = proxy.addresses.iter().map(|text| network(text));
+            let addresses: anyhow::Result<_> = addresses.collect();
             Ok::<_, anyhow::Error>(Proxy {
                 header: proxy.header.to_ascii_lowercase().parse().with_context(|| {
                     format!("proxy: {:?} is not the name of a header", proxy.header)
                 })?,
-                addresses: addresses.map_err(|why| anyhow::anyhow!("proxy: {why}"))?,
+                addresses: addresses.context("proxy")?,
                 roles: roles(&proxy.roles),
             })
         });
@@ -359,21 +329,19 @@ mod tests {
             ("10.0.0.5", "10.0.0.6", false),
             ("10.0.0.0/8", "10.255.0.1", true),
             ("10.0.0.0/8", "11.0.0.1", false),
+            ("10.1.2.3/8", "10.255.0.1", true),
             ("0.0.0.0/0", "192.0.2.1", true),
             ("0.0.0.0/0", "2001:db8::1", false),
             ("2001:db8::/32", "2001:db8:1::1", true),
             ("::/0", "2001:db8::1", true),
         ];
-        for (network, address, expected) in cases {
-            let parsed: Network = network.parse().unwrap();
-            assert_eq!(
-                parsed.has(address.parse().unwrap()),
-                expected,
-                "{network} {address}"
-            );
+        for (text, address, expected) in cases {
+            let address: IpAddr = address.parse().unwrap();
+            let found = network(text).unwrap().contains(&address);
+            assert_eq!(found, expected, "{text} {address}");
         }
         for wrong in ["", "10.0.0", "10.0.0.0/33", "10.0.0.0/", "host"] {
-            assert!(wrong.parse::<Network>().is_err(), "{wrong}");
+            assert!(network(wrong).is_err(), "{wrong}");
         }
     }
 
