@@ -1,20 +1,14 @@
 //! Reads recordings: reports as JSON, one on each line. A recording may also be a JSON array, in UTF-16, or compressed with
 //! gzip.
 
-use std::{
-    collections::VecDeque,
-    io::{self, BufRead, BufReader, ErrorKind, Read},
-};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 
-use flate2::bufread::MultiGzDecoder;
 use serde_json::{Map, Value};
 
-use crate::process::text;
+use crate::process::text::{self, Input};
 
 /// Maximum length of a report as JSON. That is twice the size of the largest record that Kafka accepts by default.
 const MAX_LINE_BYTES: usize = 2 << 20;
-
-type Input = Box<dyn BufRead + Send>;
 
 /// The lines of a recording, for [`parse_line`]. Only one is in memory at a time, and a line that is too long for
 /// [`parse_line`] is truncated.
@@ -64,35 +58,9 @@ pub fn parse_line(line: &[u8]) -> Result<Option<Map<String, Value>>, String> {
     }
 }
 
-/// The text of a file in UTF-8, without gzip and without a byte-order mark.
-///
-/// Unstable: only for the crates of this workspace.
-///
-/// # Errors
-/// The file cannot be read, or has a form that is not supported.
-#[doc(hidden)]
-pub fn as_text(mut from: Input) -> io::Result<Input> {
-    // Amazon Data Firehose compresses the compressed records of CloudWatch again.
-    for _ in 0..2 {
-        match from.fill_buf()? {
-            [0x1f, 0x8b, ..] => from = Box::new(BufReader::new(MultiGzDecoder::new(from))),
-            [b'P', b'K', 3, 4, ..]
-            | [0x28, 0xb5, 0x2f, 0xfd, ..]
-            | [0xfd, b'7', b'z', ..]
-            | [b'B', b'Z', b'h', ..] => {
-                return Err(invalid(
-                    "it is compressed, but not with gzip: unpack it first",
-                ));
-            }
-            _ => break,
-        }
-    }
-    in_utf8(from)
-}
-
 /// Makes lines of JSON in UTF-8 from a recording in any form.
-fn as_lines(from: Input) -> io::Result<Input> {
-    let mut from = as_text(from)?;
+fn as_lines(from: Input<'static>) -> io::Result<Input<'static>> {
+    let mut from = text::stream(from)?;
     let start = from.fill_buf()?.trim_ascii_start();
     // A line of a log can begin with a bracket, too. It is only a bad line.
     if !start
@@ -116,7 +84,7 @@ fn invalid(why: &str) -> io::Error {
 
 /// Puts each element of a JSON array on a line of its own. `from` begins after the opening bracket.
 struct ArrayAsLines {
-    from: Input,
+    from: Input<'static>,
     /// Number of open brackets and braces.
     depth: u64,
     in_string: bool,
@@ -145,50 +113,6 @@ impl Read for ArrayAsLines {
             }
         }
         Ok(length)
-    }
-}
-
-/// Removes a byte-order mark, and converts UTF-16 to UTF-8. Windows PowerShell writes UTF-16 when output is redirected
-/// to a file.
-fn in_utf8(mut from: Input) -> io::Result<Input> {
-    const MARK: &[u8] = "\u{feff}".as_bytes();
-    let start = from.fill_buf()?;
-    if text::is_utf16(start) {
-        let unit = match start {
-            [0xfe | 0, ..] => u16::from_be_bytes,
-            _ => u16::from_le_bytes,
-        };
-        from = Box::new(BufReader::new(Utf16AsUtf8 {
-            from,
-            unit,
-            decoded: VecDeque::new(),
-        }));
-    }
-    if from.fill_buf()?.starts_with(MARK) {
-        from.consume(MARK.len());
-    }
-    Ok(from)
-}
-
-struct Utf16AsUtf8 {
-    from: Input,
-    unit: fn([u8; 2]) -> u16,
-    decoded: VecDeque<u8>,
-}
-
-impl Read for Utf16AsUtf8 {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.decoded.is_empty() {
-            let mut bytes = Vec::new();
-            (&mut self.from).take(8_192).read_to_end(&mut bytes)?;
-            // Do not split a surrogate pair.
-            if let Some(0xd800..0xdc00) = bytes.last_chunk().copied().map(self.unit) {
-                (&mut self.from).take(2).read_to_end(&mut bytes)?;
-            }
-            let text = text::utf16(&bytes, self.unit).map_err(|why| invalid(&why))?;
-            self.decoded = text.into_bytes().into();
-        }
-        self.decoded.read(buffer)
     }
 }
 
@@ -240,7 +164,8 @@ mod tests {
     fn a_long_line_is_refused_in_each_form_and_the_next_one_is_read() {
         let long = format!("{{\"a\": \"{}\"}}", "€".repeat(MAX_LINE_BYTES / 2));
         let (plain, array) = (format!("{long}\n{{}}"), format!("[{long}, {{}}]"));
-        let utf16 = plain.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        let marked = format!("\u{feff}{plain}");
+        let utf16 = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
         for bytes in [plain.into_bytes(), array.into_bytes(), utf16] {
             let lines: Vec<_> = open(Box::new(Cursor::new(bytes)))
                 .unwrap()

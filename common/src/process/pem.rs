@@ -46,8 +46,8 @@ pub fn identity(certificate: &Path, key: &Path) -> anyhow::Result<Identity> {
 fn read(path: &Path) -> anyhow::Result<String> {
     let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
     // Only the blocks matter, which are ASCII. The text between them can be in any charset.
-    let text = crate::process::text::decode(bytes.clone())
-        .unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
+    let text = crate::process::text::decode_lossy(&bytes, None)
+        .map_err(|why| anyhow::anyhow!("{}: {why}", path.display()))?;
     // Joined files can have a byte-order mark before a block, or no line end. Files from YAML can be indented.
     let text = text
         .replace('\u{feff}', "")
@@ -162,7 +162,8 @@ mod tests {
     fn a_bundle_is_read_whole() {
         let [a, b, c] = [(); 3].map(|()| certificate(&PKey::from_ec_key(ec_key()).unwrap()));
         let bundle = format!("{}{b}\u{feff}{c}", a.trim_end());
-        let utf16 = Vec::from_iter(bundle.encode_utf16().flat_map(u16::to_le_bytes));
+        let marked = format!("\u{feff}{bundle}");
+        let utf16 = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
         for bytes in [[b"# Z\xfcrich\n", bundle.as_bytes()].concat(), utf16] {
             assert_eq!(
                 authorities(file(bytes).path()).unwrap(),

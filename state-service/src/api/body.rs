@@ -1,6 +1,8 @@
 //! Decodes the body of a request: a JSON object, in any encoding in which programs save text. [`upload`](super::upload)
 //! has received and unpacked it.
 
+use std::borrow::Cow;
+
 use axum::{
     Json,
     body::{Body, Bytes},
@@ -10,9 +12,7 @@ use axum::{
 use common::{http::Problem, process::text};
 use serde::de::DeserializeOwned;
 
-use super::upload::{StillPacked, TooLargeToParse, lossy_length};
-
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+use super::upload::{StillPacked, TooLargeToParse};
 
 /// Valid UTF-8. Unlike a `String`, it can stay in the [memory that the body arrived in](super::body_buffer).
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -144,56 +144,23 @@ async fn read_text(headers: &HeaderMap, body: Body) -> Result<(Text, bool), Prob
     decode(headers, &body)
 }
 
-/// Decodes UTF-8 or UTF-16. Only a body that is neither is read in the charset that `Content-Type` names, because many
-/// clients name ISO-8859-1 and send UTF-8. Without a charset, bad bytes are replaced; then the result has `true`.
+/// Returns the text of a body, and whether bad bytes were replaced in it.
 fn decode(headers: &HeaderMap, body: &Bytes) -> Result<(Text, bool), Problem> {
-    if text::is_utf16(body) {
-        return text::decode(body.to_vec())
-            .map(|text| (text.into(), false))
-            .map_err(|_| Problem::bad_request("the body is damaged UTF-16: send UTF-8"));
-    }
-    let content = body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body);
-    if str::from_utf8(content).is_ok() {
-        return Ok((Text(body.slice_ref(content)), false));
-    }
     let kind = value(headers, header::CONTENT_TYPE);
     let charset = kind
         .split(';')
-        .find_map(|part| part.trim().strip_prefix("charset="));
-    match charset.map(|name| name.trim_matches('"')) {
-        // Browsers read ISO-8859-1 as Windows-1252, too.
-        Some("iso-8859-1" | "latin1" | "windows-1252" | "cp1252") => {
-            Ok((decode_windows(body).into(), false))
+        .find_map(|part| part.trim().strip_prefix("charset="))
+        .map(|name| name.trim_matches('"'));
+    match text::decode_lossy(body, charset) {
+        Ok(Cow::Borrowed(text)) => Ok((Text(body.slice_ref(text.as_bytes())), false)),
+        Ok(Cow::Owned(text)) => {
+            let has_bad_bytes = text.contains(char::REPLACEMENT_CHARACTER);
+            Ok((text.into(), has_bad_bytes))
         }
-        _ => Ok((replace_bad_bytes(content).into(), true)),
+        Err(why) => Err(Problem::bad_request(format!(
+            "the body cannot be decoded: {why}"
+        ))),
     }
-}
-
-fn decode_windows(body: &[u8]) -> String {
-    let mut text = String::with_capacity(lossy_length(body));
-    for &byte in body {
-        text.push(windows_character(byte).unwrap_or(char::from(byte)));
-    }
-    text
-}
-
-/// Like [`String::from_utf8_lossy`], which would copy a large body once more when its result grows.
-fn replace_bad_bytes(body: &[u8]) -> String {
-    let mut text = String::with_capacity(lossy_length(body));
-    for chunk in body.utf8_chunks() {
-        text.push_str(chunk.valid());
-        if !chunk.invalid().is_empty() {
-            text.push(char::REPLACEMENT_CHARACTER);
-        }
-    }
-    text
-}
-
-/// The character of a byte in Windows-1252, if it differs from the code point with that number.
-fn windows_character(byte: u8) -> Option<char> {
-    /// The characters of the bytes 0x80 to 0x9f in Windows-1252. All other bytes are their own code points.
-    const WINDOWS: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
-    WINDOWS.chars().nth(usize::from(byte.checked_sub(0x80)?))
 }
 
 #[cfg(test)]
@@ -241,15 +208,6 @@ mod tests {
         )
         .await;
         assert_eq!(named, Ok(vec![("Zü€Ÿ".to_owned(), 1)]));
-    }
-
-    #[test]
-    fn bad_bytes_are_replaced_as_usual_but_in_one_allocation() {
-        for body in [&b"Z\xfc"[..], b"\xff\xfe a \xe2\x82", b"\xe2\x82\xac\x80b"] {
-            let text = replace_bad_bytes(body);
-            assert_eq!(text, String::from_utf8_lossy(body));
-            assert_eq!(text.capacity(), lossy_length(body));
-        }
     }
 
     #[test]

@@ -34,7 +34,6 @@ const MAX_UNPACKED_LOG_BYTES: usize = 256 << 20;
 const PACKED_LOG_MEMORY: usize = 12 * HookBody::MAX_LINE_BYTES;
 /// A client must send the whole body within this time.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
-const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// The unpacked body of a request.
 pub(super) struct Upload {
@@ -112,7 +111,7 @@ impl Upload {
             let why = format!("the body did not arrive within {BODY_TIMEOUT:?}");
             Problem::new(StatusCode::REQUEST_TIMEOUT, why)
         })??;
-        let is_quick = upload.data.len() <= FREE_BYTES && !upload.data.starts_with(&GZIP_MAGIC);
+        let is_quick = upload.data.len() <= FREE_BYTES && !text::is_gzip(&upload.data);
         if is_quick {
             return upload.finish(allowed, report_bytes, is_hook);
         }
@@ -193,7 +192,7 @@ impl Upload {
 
     /// Undoes gzip. Clients that forget `Content-Encoding: gzip` are understood, too. The body of a hook may stay packed.
     fn unpack(&mut self, is_hook: bool) -> ApiResult<()> {
-        if !self.data.starts_with(&GZIP_MAGIC) {
+        if !text::is_gzip(&self.data) {
             return Ok(());
         }
         if is_hook && claimed_length(&self.data) > self.max_bytes / 2 {
@@ -240,7 +239,7 @@ fn damaged_gzip(error: io::Error) -> Problem {
 /// 7 bytes, and takes about 500. Each item that can become a report adds `report_bytes`.
 fn parsed_bytes(json: &[u8], report_bytes: usize) -> usize {
     // Other encodings grow when they are decoded, and their quotes cannot be told from parts of other characters.
-    let is_utf8 = !text::is_utf16(json) && str::from_utf8(json).is_ok();
+    let is_utf8 = str::from_utf8(json).is_ok();
     let mut objects = 0;
     let mut arrays = 0;
     let mut commas = 0;
@@ -283,7 +282,7 @@ fn split_bytes(json: &[u8], report_bytes: usize) -> usize {
         largest = largest.max(parsed_bytes(&json[place], 0));
     }
     let reports = values.min(CHUNK_ITEMS) * report_bytes + values.min(MAX_REPORTS) * REMARK_BYTES;
-    let text_bytes = lossy_length(json);
+    let text_bytes = text::lossy_length(json);
     let while_parsing = text_bytes + largest + values * VALUE_BYTES + reports;
     let has_bad_bytes = text_bytes > json.len();
     if !has_bad_bytes {
@@ -292,12 +291,6 @@ fn split_bytes(json: &[u8], report_bytes: usize) -> usize {
     // The body is decoded into a copy, and dropped before the copy is parsed.
     let while_decoding = json.len() + text_bytes;
     while_parsing.max(while_decoding)
-}
-
-/// The most bytes that `body` has as UTF-8, if its bad bytes are replaced. Each can then take three.
-pub(super) fn lossy_length(body: &[u8]) -> usize {
-    let bad_bytes: usize = body.utf8_chunks().map(|chunk| chunk.invalid().len()).sum();
-    body.len() + 2 * bad_bytes
 }
 
 #[cfg(test)]

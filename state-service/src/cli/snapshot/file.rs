@@ -2,15 +2,14 @@
 
 use std::{
     fs::File,
-    io::{BufRead as _, BufReader, BufWriter, Read, Seek as _, Write},
+    io::{BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Write},
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use common::process::text::{is_utf16, printable};
+use common::process::text::{self, printable};
 use engine::voting::snapshot::{ExportedObject, ExportedPartition, ExportedRecord, Vocabulary};
-use flate2::read::MultiGzDecoder;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -291,7 +290,6 @@ fn explain(error: &serde_json::Error) -> anyhow::Error {
 }
 
 fn header(line: &[u8]) -> Result<Header> {
-    ensure!(!is_utf16(line), "it is in UTF-16: save it as UTF-8");
     let line: serde_json::Value = serde_json::from_slice(line).unwrap_or_default();
     match line["header"]["format"].as_u64() {
         Some(FIRST_FORMAT..=FORMAT) => Header::deserialize(&line["header"]).context("line 1"),
@@ -303,28 +301,16 @@ fn header(line: &[u8]) -> Result<Header> {
 }
 
 struct LineReader<'f> {
-    file: BufReader<Box<dyn Read + 'f>>,
+    file: text::Input<'f>,
     line: Vec<u8>,
     number: u64,
 }
 
 impl<'f> LineReader<'f> {
     fn new(mut file: &'f File) -> Result<Self> {
-        let mut first = [0; 2];
         file.rewind()?;
-        let is_gzip = file.read_exact(&mut first).is_ok() && first == *b"\x1f\x8b";
-        file.rewind()?;
-        let file: Box<dyn Read> = match is_gzip {
-            true => Box::new(MultiGzDecoder::new(file)),
-            false => Box::new(file),
-        };
-        let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
-        let byte_order_mark = "\u{feff}".as_bytes();
-        if file.fill_buf()?.starts_with(byte_order_mark) {
-            file.consume(byte_order_mark.len());
-        }
         Ok(Self {
-            file,
+            file: text::stream(Box::new(BufReader::with_capacity(BUFFER_BYTES, file)))?,
             line: Vec::new(),
             number: 0,
         })

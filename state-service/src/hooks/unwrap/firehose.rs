@@ -3,6 +3,7 @@
 use std::io::Read as _;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use common::process::text::is_gzip;
 use flate2::read::MultiGzDecoder;
 
 use super::texts;
@@ -20,7 +21,7 @@ pub(crate) fn decode_record(data: &str) -> Result<String, String> {
     let mut bytes = STANDARD
         .decode(data)
         .map_err(|error| format!("a record is not Base64: {error}"))?;
-    if bytes.starts_with(&[0x1f, 0x8b]) {
+    if is_gzip(&bytes) {
         let packed = std::mem::take(&mut bytes);
         MultiGzDecoder::new(&packed[..])
             .take(MAX_RECORD_BYTES as u64 + 1)

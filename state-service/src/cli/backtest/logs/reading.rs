@@ -15,7 +15,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use common::{avro::recording, process::time::now_ms};
+use common::process::{text, time::now_ms};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use parking_lot::Mutex;
 
@@ -179,7 +179,7 @@ fn open(path: &Path, progress: &ProgressBar) -> io::Result<impl Read + use<>> {
         Some("-") => Box::new(io::stdin()),
         _ => Box::new(File::open(path)?),
     };
-    recording::as_text(Box::new(BufReader::with_capacity(
+    text::stream(Box::new(BufReader::with_capacity(
         64 << 10,
         progress.wrap_read(from),
     )))
