@@ -18,14 +18,17 @@ use axum::{
     routing::get,
 };
 use common::{
-    http::{access, server},
+    http::{
+        access,
+        notices::{MatchingRoutes, NoticeBacklog, RouteAdvice, UnroutedAlarms},
+        server,
+    },
     now_ms,
     process::{metrics::recorder, shutdown::Shutdown},
 };
 use itertools::Itertools as _;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde::Deserialize;
 use tokio::net::TcpListener;
 
 use crate::{
@@ -82,46 +85,17 @@ pub(crate) struct LeaderLoad {
     pub undelivered: Vec<String>,
 }
 
-/// The present alarms that no route reports to any recipient.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct UnroutedAlarms {
-    count: usize,
-    /// The first ids, sorted.
-    objects: Vec<String>,
-}
-
-impl UnroutedAlarms {
-    /// `None` without `ids`.
-    pub(crate) fn of<'a>(ids: impl Iterator<Item = &'a String>) -> Option<Self> {
-        let ids = ids.collect_vec();
-        (!ids.is_empty()).then(|| Self {
-            count: ids.len(),
-            objects: ids
-                .into_iter()
-                .k_smallest(MAX_UNROUTED_IDS)
-                .cloned()
-                .collect(),
-        })
-    }
-}
-
-/// What has not reached its recipients.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct NoticeBacklog {
-    /// Is this notifier the active one? The others stand by.
-    pub is_active: bool,
-    /// The number of changes that recipients should have been told of by now, but were not.
-    pub waiting: usize,
-    /// When the oldest of these changes happened, in ms since 1970.
-    pub waiting_since_ms: Option<i64>,
-    /// Has an attempt failed since no change was waiting? Otherwise, the changes only wait for their turn.
-    pub is_retrying: bool,
-    /// Notices that were refused for good since this notifier has started.
-    pub refused: u64,
-    /// A line for each part of the notifier that does not work.
-    pub problems: Vec<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub unrouted: Option<UnroutedAlarms>,
+/// Summarises the alarms without a route; `None` without `ids`.
+pub(crate) fn unrouted_alarms<'a>(ids: impl Iterator<Item = &'a String>) -> Option<UnroutedAlarms> {
+    let ids = ids.collect_vec();
+    (!ids.is_empty()).then(|| UnroutedAlarms {
+        count: ids.len(),
+        objects: ids
+            .into_iter()
+            .k_smallest(MAX_UNROUTED_IDS)
+            .cloned()
+            .collect(),
+    })
 }
 
 /// For one application: the parts that do not work, and the notices that wait. Clones share their state.
@@ -345,17 +319,23 @@ struct ObjectQuery {
     object: String,
 }
 
-/// Returns the runbooks and contacts in the routes of an object. Recipients are left out, because a URL can be a
-/// secret.
+/// Returns the runbooks and contacts in the routes of an object.
 async fn advice(
     State((application_id, routes)): State<(String, RoutesWatch)>,
     Query(about): Query<ObjectQuery>,
-) -> Json<Value> {
+) -> Json<MatchingRoutes> {
     let routes = routes.borrow().of_applications(&[application_id]);
-    let show = |Route { settings: s, .. }: &Route| json!({"name": s.name, "runbook": s.runbook, "contact": s.contact});
-    Json(
-        json!({"routes": Vec::from_iter(routes.of_target(RouteTarget::parse(&about.object)).map(show))}),
-    )
+    let matching = routes.of_target(RouteTarget::parse(&about.object));
+    let routes = matching.map(advice_of).collect();
+    Json(MatchingRoutes { routes })
+}
+
+fn advice_of(route: &Route) -> RouteAdvice {
+    RouteAdvice {
+        name: route.settings.name.clone(),
+        runbook: route.settings.runbook.clone(),
+        contact: route.settings.contact.clone(),
+    }
 }
 
 #[derive(Default, Deserialize)]

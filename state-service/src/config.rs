@@ -331,7 +331,7 @@ impl<S: Scenario> ProgramSettings<S> {
 }
 
 /// A link from the page to another one.
-#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Clone, serde::Serialize, schemars::JsonSchema)]
 pub(crate) struct PageLink {
     name: String,
     url: String,

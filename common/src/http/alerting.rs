@@ -1,10 +1,11 @@
 //! The state service's answer to "can an alarm get through?". It is the field `alerting` of `GET /v1/agents`, and the
 //! page's headline, the notifier's watchdog and the heartbeat all go by it.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Whether the reports of agents can become alarms. Times are in ms since 1970.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct AlertingStatus {
@@ -25,7 +26,9 @@ pub struct AlertingStatus {
 const MAX_EXCUSE_MS: i64 = 12 * 3_600_000;
 
 /// A time in which all objects are silenced. Outages are expected in its first 12 hours. Times are in ms since 1970.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[non_exhaustive]
 pub struct PlannedWork {
     /// When the silence begins.
@@ -58,7 +61,7 @@ impl PlannedWork {
 }
 
 /// A reason why an alarm may not get through.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct AlertingProblem {
     /// The kind of problem.
@@ -74,7 +77,9 @@ pub struct AlertingProblem {
 }
 
 /// The kinds of [`AlertingProblem`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ProblemReason {

@@ -2,6 +2,8 @@
 
 pub mod access;
 pub mod alerting;
+#[doc(hidden)]
+pub mod notices;
 mod problem;
 pub mod server;
 

@@ -4,6 +4,7 @@
 //! They are not part of a scenario's Rust type or schema. They are found by name in the schema with which a report was
 //! written, so scenarios get them without a change.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -29,7 +30,7 @@ const FIELDS: [(&str, &str); 7] = [
 const USUAL_FIELDS: usize = 5;
 
 /// What a report says about the check that it comes from. By default, nothing.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct CheckFields {
     /// Which of the agent's checks the report is about. The agent's vote is the most serious of its open checks.

@@ -1,7 +1,8 @@
 //! The fields that a scenario adds to a state.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
+use schemars::JsonSchema;
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{MapAccess, Visitor},
@@ -20,14 +21,15 @@ use crate::avro::put::{self, Put};
 /// let fields = Fields::new().with("team", "cards").with("lost_amount", 1234.56);
 /// assert_eq!(fields.get("lost_amount"), Some(&FieldValue::Number(1234.56)));
 /// ```
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct Fields(Vec<(String, FieldValue)>);
+#[derive(Debug, Clone, Default, PartialEq, JsonSchema)]
+#[schemars(description = "Texts, numbers and booleans that the scenario adds to a state.")]
+pub struct Fields(#[schemars(with = "BTreeMap<String, FieldValue>")] Vec<(String, FieldValue)>);
 
 /// `with` stores no NaN.
 impl Eq for Fields {}
 
 /// The value of one of the [`Fields`].
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 #[serde(untagged)]
 #[non_exhaustive]
 pub enum FieldValue {

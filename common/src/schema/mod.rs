@@ -17,6 +17,7 @@ macro_rules! include_schema {
 
 use std::borrow::Cow;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::avro::put;
@@ -175,7 +176,7 @@ impl VoteValue for u8 {
 }
 
 /// How the verdict of an object was decided.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Basis {
     /// By the fresh votes of the agents.
@@ -189,7 +190,7 @@ pub enum Basis {
 }
 
 /// The kind of event that changed a state.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Cause {
     /// An agent's report.
@@ -202,7 +203,7 @@ pub enum Cause {
 
 /// What an operator did to an object. Stores keep an action as its position in this enum. So only append new actions,
 /// and never reorder them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Action {
     /// Set the state by an override.
@@ -220,7 +221,7 @@ pub enum Action {
 }
 
 /// The vote of one agent: its latest report.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Vote {
     /// Id of the agent that voted.
     pub agent_id: String,
@@ -235,7 +236,7 @@ pub struct Vote {
 }
 
 /// An operator's decision about an object. It wins over the votes until it ends.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Override {
     /// The verdict that the operator set.
     pub verdict: String,
@@ -250,7 +251,9 @@ pub struct Override {
 }
 
 /// How serious a verdict is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Severity {
     /// Nothing needs attention.
@@ -262,7 +265,7 @@ pub enum Severity {
 }
 
 /// What the agents measured since the object's verdict was last normal.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Evidence {
     /// The kind of trouble in the agents' words, such as `http-flood`.
     pub kind: Option<String>,
@@ -272,7 +275,7 @@ pub struct Evidence {
 
 /// Says that an operator takes care of the object. It ends when the object's incident is over or becomes more serious.
 /// If the object has no incident, it ends when the verdict changes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Acknowledgement {
     /// Name of the operator who takes care of the object.
     pub operator: Option<String>,
@@ -285,7 +288,7 @@ pub struct Acknowledgement {
 }
 
 /// An operator's wish for no notifications about the object for a time.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Silence {
     /// Name of the operator who silenced the object.
     pub operator: Option<String>,

@@ -1,5 +1,6 @@
 //! The state of an object.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -10,7 +11,7 @@ use super::{
 macro_rules! state {
     ($($(#[$doc:meta])* pub $field:ident: $type:ty,)* added: $($(#[$new_doc:meta])* pub $new:ident: $new_type:ty,)*) => {
         /// The trusted state of one object, published at every transition.
-        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
         #[serde(rename = "State")]
         #[non_exhaustive]
         pub struct ObjectState {

@@ -7,6 +7,7 @@ use common::schema::{
     incident::shortened,
     pattern::{InvalidPattern, ObjectPatterns, ParsedId},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use crate::compat::in_silences::*;
@@ -19,7 +20,7 @@ const MAX_PATTERN_BYTES: usize = 64 << 10;
 const MAX_ID_BYTES: usize = 64;
 
 /// A silence for all objects that match some patterns. Stores keep this type. Times are in ms since 1970.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PatternSilence {
     pub id: String,
     pub objects: Vec<String>,

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     delivery::senders::Senders,
-    health::{Component, LeaderLoad, UnroutedAlarms},
+    health::{Component, LeaderLoad, unrouted_alarms},
     policy::{
         JournalRow, NotificationPolicy,
         agents::AgentList,
@@ -379,7 +379,7 @@ fn report_load(parts: &LeaderContext, policy: &NotificationPolicy, partitions: u
         partitions,
         incidents: policy.objects(),
         waiting: policy.backlog(now_ms()).collect(),
-        unrouted: UnroutedAlarms::of(policy.unrouted()),
+        unrouted: unrouted_alarms(policy.unrouted()),
         undelivered: policy.undelivered(now_ms()).cloned().collect(),
     }));
 }

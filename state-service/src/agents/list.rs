@@ -12,6 +12,7 @@ use common::{
     schema::Mute,
 };
 use engine::voting::{agents::activity::Activity, processor::census::Census};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -36,7 +37,7 @@ pub(crate) struct AgentRules {
 }
 
 /// The agents of an application.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct AgentList {
     /// Can an alarm get through?
     alerting: AlertingStatus,
@@ -61,7 +62,7 @@ pub(crate) struct AgentList {
 }
 
 /// What is known about one agent. The numbers count objects.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Agent {
     pub(crate) agent_id: String,
     /// Null unless the agent is expected.
@@ -88,7 +89,7 @@ pub(crate) struct Agent {
 }
 
 /// An operator has muted the agent.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 struct AgentMute {
     operator: Option<String>,
     note: Option<String>,
@@ -99,7 +100,7 @@ struct AgentMute {
 }
 
 /// What was wrong with a request or a record.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Fault {
     pub(crate) at_ms: i64,
     /// The status of the answer; null for a record that has become a dead letter.

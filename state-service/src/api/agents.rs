@@ -14,6 +14,7 @@ use common::{
     process::time::now_ms,
     schema::{MuteAgent, UnmuteAgent, urls::hide_queries},
 };
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{
@@ -39,7 +40,7 @@ use crate::{
 const DEFAULT_MUTE_MS: i64 = 24 * 3_600_000;
 
 /// Query parameters of a request for the agents.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct AgentOptions {
     /// Return only the agents that are expected or muted.

@@ -12,8 +12,8 @@ use common::{
     http::Problem,
     schema::{Action, DeleteObject},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::{
     body::JsonBody,
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::objects::{
     ObjectError,
-    bulk::{BulkCommand, BulkResult},
+    bulk::{BulkCommand, BulkResult, Replaced},
     commands::{CommandArguments, OperatorCommand},
     execute::{Precondition, WriteReceipt},
 };
@@ -31,7 +31,7 @@ use crate::objects::{
 // The serde names of these types are their names in the OpenAPI document, and so in generated clients.
 
 /// Body of a request that sets the state of an object.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename = "Set", deny_unknown_fields)]
 pub(super) struct OverrideBody {
     /// The verdict to set: one of the scenario's verdicts.
@@ -57,7 +57,7 @@ impl From<OverrideBody> for CommandArguments {
 }
 
 /// Body of the answer to a command that is written to all partitions.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 // Generated clients know the type under this name.
 #[serde(rename = "AgentWritten")]
 pub(super) struct WrittenToAll {
@@ -80,7 +80,7 @@ impl IntoResponse for WrittenToAll {
 }
 
 /// Body of a request that acknowledges or silences an object, or mutes an agent.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename = "Note", deny_unknown_fields)]
 pub(super) struct NoteBody {
     /// Name of the operator.
@@ -103,7 +103,7 @@ impl From<NoteBody> for CommandArguments {
 }
 
 /// Body of a request that withdraws a vote.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename = "Withdraw", deny_unknown_fields)]
 pub(super) struct WithdrawalBody {
     /// Id of the agent whose vote is discarded.
@@ -129,7 +129,7 @@ impl From<WithdrawalBody> for CommandArguments {
 }
 
 /// Body of the answer to a request that changed an object.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Written {
     /// Position of the command, such as `3:1042`. A read with this position as `at_least` sees the change.
     position: String,
@@ -224,7 +224,7 @@ pub(super) async fn delete(
 }
 
 /// Body of a request that changes many objects.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename = "Order", deny_unknown_fields)]
 pub(super) struct BulkRequest {
     /// Ids of the objects.
@@ -243,13 +243,52 @@ pub(super) struct BulkRequest {
     take_over: bool,
 }
 
+/// Body of the response to a request that changes many objects.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct BulkResponse {
+    /// In the order of the ids in the request.
+    results: Vec<BulkOutcome>,
+}
+
+/// What has become of the command for one object.
+#[derive(Serialize, JsonSchema)]
+struct BulkOutcome {
+    object_id: String,
+    /// The status that a request for only this object would get.
+    status: u16,
+    /// The acknowledgement, silence or override that the object had before.
+    before: Option<Replaced>,
+    /// The position of the command, if it was written.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    position: Option<String>,
+    /// What is wrong, if the command has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    detail: Option<String>,
+}
+
+impl BulkOutcome {
+    fn new(object_id: String, result: BulkResult) -> Self {
+        let (status, position, detail) = match result.receipt.map_err(Problem::from) {
+            Ok(receipt) => (receipt.status(), Some(receipt.position.to_string()), None),
+            Err(problem) => (problem.status(), None, Some(problem.detail().to_owned())),
+        };
+        Self {
+            object_id,
+            status: status.as_u16(),
+            before: result.before,
+            position,
+            detail,
+        }
+    }
+}
+
 /// PATCH /v1/objects: executes the same command for many objects. The results have the order of the ids.
 pub(super) async fn bulk(
     app: App,
     request: WriteRequest,
     IfMatch(condition): IfMatch,
     JsonBody(body): JsonBody<BulkRequest>,
-) -> ApiResult<Json<Value>> {
+) -> ApiResult<Json<BulkResponse>> {
     if condition.is_some() {
         let why = "If-Match has the version of one object: send a request for each object";
         return Err(Problem::bad_request(why));
@@ -267,20 +306,8 @@ pub(super) async fn bulk(
         deadline: request.deadline,
     };
     let results = app.objects.execute_all(&body.objects, &command).await?;
-    let results: Vec<Value> = body
-        .objects
-        .iter()
-        .zip(results)
-        .map(|(id, result)| bulk_answer(id, result))
+    let results = std::iter::zip(body.objects, results)
+        .map(|(id, result)| BulkOutcome::new(id, result))
         .collect();
-    Ok(Json(json!({ "results": results })))
-}
-
-/// What has become of the command for one object.
-fn bulk_answer(id: &str, result: BulkResult) -> Value {
-    let (status, name, text) = match result.receipt.map_err(Problem::from) {
-        Ok(receipt) => (receipt.status(), "position", receipt.position.to_string()),
-        Err(problem) => (problem.status(), "detail", problem.detail().to_owned()),
-    };
-    json!({"object_id": id, "status": status.as_u16(), "before": result.before, name: text})
+    Ok(Json(BulkResponse { results }))
 }

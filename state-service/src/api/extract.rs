@@ -11,6 +11,7 @@ use axum::{
     http::request::Parts,
 };
 use common::http::{Problem, access::Caller};
+use schemars::JsonSchema;
 use serde::{Deserialize, de::DeserializeOwned};
 
 use super::{
@@ -113,7 +114,7 @@ impl<C: Sync> FromRequestParts<C> for GatherScope {
 }
 
 /// Query parameters of a request that reads one object.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ReadOptions {
     /// Position of a command, such as `3:1042`. The read waits until the command has been applied.
@@ -146,7 +147,7 @@ impl<A: Send + Sync> FromRequestParts<ApiContext<A>> for ObjectRead {
 }
 
 /// Query parameters of a request that changes an object.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct WriteOptions {
     /// How long to wait until the command is applied, such as `5s`. Without this parameter, the answer is sent at once.
@@ -156,7 +157,7 @@ pub(super) struct WriteOptions {
 }
 
 /// Query parameters of a request that deletes an object: those of [`WriteOptions`], and one more.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct DeleteOptions {
     wait: Option<String>,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use axum::{Extension, Json, extract::State};
 use common::http::{Problem, access::Caller};
 use engine::runtime::instance::query::ClusterView;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{context::ApiContext, error::ApiResult, extract::Params};
@@ -21,7 +22,7 @@ pub(super) async fn live<A>(State(context): State<ApiContext<A>>) -> ApiResult<&
 }
 
 /// Query parameters of `/readyz`. Unknown ones are ignored, because monitors add their own to bypass caches.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct ReadyOptions {
     /// Is it enough that the instance should get requests? This is the question of a load balancer.
     #[serde(default)]
@@ -72,7 +73,7 @@ fn runs_its_tasks(view: &ClusterView, instance: &str) -> bool {
 }
 
 /// Who has sent the request.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, JsonSchema)]
 pub(super) struct Me {
     /// Name of the user or token; null for an anonymous caller.
     name: Option<String>,
@@ -93,7 +94,8 @@ pub(super) async fn metrics<A>(State(context): State<ApiContext<A>>) -> String {
 }
 
 /// The instances and partitions of the application, as this instance knows them.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Cluster")]
 pub(super) struct ClusterAnswer {
     #[serde(flatten)]
     view: ClusterView,
@@ -108,6 +110,7 @@ pub(super) struct ClusterAnswer {
     /// The ids of the instances with other rules.
     other_rules: Vec<String>,
     /// How far the state is behind the present, for each partition that runs on this instance.
+    #[schemars(with = "BTreeMap<String, i64>")]
     behind_ms: BTreeMap<u32, i64>,
     /// The `--num-standby-replicas` of the instance that answers.
     wanted_standbys: usize,

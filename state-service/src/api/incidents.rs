@@ -8,6 +8,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use common::{http::Problem, process::time::now_ms, schema::incident::began_ms};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{
@@ -24,7 +25,7 @@ use crate::{
 };
 
 /// Query parameters of a request for a list of incidents.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct IncidentOptions {
     /// Only incidents that were open at this time or later. The default is 24 hours ago.
@@ -100,14 +101,14 @@ fn parse_time(listed_ms: i64, name: &str, text: &str) -> ApiResult<i64> {
 }
 
 /// Query parameters of a request for one incident.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TimelineOptions {
     #[serde(default)]
     format: Format,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 enum Format {
     #[default]

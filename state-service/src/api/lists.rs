@@ -7,6 +7,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use common::http::Problem;
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{
@@ -28,7 +29,7 @@ use crate::{
 };
 
 /// Query parameters of a list request.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ListOptions {
     /// Return only objects with one of these verdicts, which are separated by commas.
@@ -53,7 +54,7 @@ pub(super) struct ListOptions {
 }
 
 /// The only value of the parameter `incident`.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 enum Open {
     Open,
@@ -126,7 +127,7 @@ pub(super) async fn routine(
 }
 
 /// Query parameters of a request for the plain list.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PlainOptions {
     /// As in [`ListOptions`]. The default is all alarms and routine verdicts.
@@ -221,7 +222,7 @@ pub(super) async fn plain_part(
 }
 
 /// Query parameters of a request for the number of objects.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SummaryOptions {
     /// As in [`ListOptions`].

@@ -9,6 +9,7 @@ use axum::{
 };
 use common::{http::Problem, process::config::secret::without_login};
 use reqwest::Url;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -33,7 +34,7 @@ pub(super) async fn notices(
 }
 
 /// Query parameters of a request for the routes of an object.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RoutesOptions {
     object: String,

@@ -7,7 +7,8 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use common::{avro::recording, http::Problem, process::time::now_ms, schema::CheckFields};
-use serde::{Deserialize, Serialize, de::IgnoredAny};
+use schemars::JsonSchema;
+use serde::{Serialize, de::IgnoredAny};
 use serde_json::{Value, value::RawValue};
 
 use super::{
@@ -32,7 +33,7 @@ use crate::{
 };
 
 /// Body of the answer to a request with reports.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, JsonSchema)]
 pub(super) struct Received {
     /// Number of reports that Kafka has stored.
     accepted: usize,
@@ -45,7 +46,7 @@ pub(super) struct Received {
 }
 
 /// What is wrong with one report.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 struct Remark {
     /// The index of the report in the request; the first one is 0.
     index: usize,
@@ -94,7 +95,7 @@ pub(super) async fn one(
 }
 
 /// Query parameters of a batch of reports, for the OpenAPI document. [`Sender`] has the value.
-#[derive(Deserialize)]
+#[derive(JsonSchema)]
 pub(super) struct BatchOptions {
     /// The agent that is alive, even if the batch is empty.
     #[serde(rename = "agent")]

@@ -10,15 +10,17 @@ use axum::{
     routing::{get, post},
 };
 use common::{
-    http::Problem,
+    http::{
+        Problem,
+        notices::{MatchingRoutes, NoticeBacklog},
+    },
     schema::{
-        self, ClearAcknowledgement, ClearOverride, ClearSilence, SetAcknowledgement, SetSilence,
+        ClearAcknowledgement, ClearOverride, ClearSilence, SetAcknowledgement, SetSilence,
         SetState, WithdrawVote,
     },
 };
 use futures_util::future::BoxFuture;
 
-pub(crate) use super::openapi::ReportShape;
 use super::{
     agents::{self, AgentOptions},
     commands::{
@@ -30,14 +32,19 @@ use super::{
     health, incidents,
     lists::{self, ListOptions},
     notices, objects,
-    openapi::{self, Operation},
+    openapi::{
+        self, Operation,
+        authored::{AuthoredType, Report, Reports},
+    },
     page, reports, scenarios, silences, watch,
 };
 use crate::{
     agents::{INTERNAL_PATH, list::AgentList},
     cluster::{batches, client::HOP, read::ObjectRead},
     hooks::HookOptions,
+    incidents::{selection::IncidentPage, timeline::Timeline},
     objects::{
+        idn::NamedState,
         list::{ListItem as _, Page},
         plain_list::PART_PATH,
         read::{History, ReportView, check_id},
@@ -49,13 +56,13 @@ use crate::{
 
 /// The API of a scenario.
 #[rustfmt::skip]
-fn scenario_operations(report: &ReportShape) -> Vec<Operation<ScenarioApp>> {
+fn scenario_operations() -> Vec<Operation<ScenarioApp>> {
     use Method as M;
     vec![
         Operation::new(M::GET, "/v1/objects", lists::objects, "List states")
             .query::<ListOptions>().answers::<Page>(),
         Operation::new(M::PATCH, "/v1/objects", commands::bulk, "Do the same with many objects")
-            .query::<WriteOptions>().body::<commands::BulkRequest>(),
+            .query::<WriteOptions>().body::<commands::BulkRequest>().answers::<commands::BulkResponse>(),
         Operation::new(M::GET, Alarm::PATH, lists::alarms, "List the objects in trouble, with their present rates")
             .query::<ListOptions>().without(&["verdict", "incident"]).answers::<Page<Alarm>>(),
         Operation::new(M::GET, Routine::PATH, lists::routine, "List the objects with a routine verdict, with the end of each")
@@ -65,16 +72,17 @@ fn scenario_operations(report: &ReportShape) -> Vec<Operation<ScenarioApp>> {
         Operation::new(M::GET, "/v1/summary", lists::summary, "Count the objects with each verdict")
             .query::<lists::SummaryOptions>().answers::<Summary>(),
         Operation::new(M::GET, "/v1/incidents", incidents::list, "List incidents, the newest first")
-            .query::<incidents::IncidentOptions>(),
+            .query::<incidents::IncidentOptions>().answers::<IncidentPage>(),
         Operation::new(M::GET, "/v1/incidents/{id}", incidents::get, "Read the timeline of an incident")
-            .query::<incidents::TimelineOptions>().formats(&["application/json", "text/markdown"]),
+            .query::<incidents::TimelineOptions>().answers::<Timeline>().formats(&["application/json", "text/markdown"]),
         Operation::new(M::GET, "/v1/watch", watch::watch, "Get the current states, then every transition")
             .query::<watch::WatchOptions>().formats(&["text/event-stream"]),
-        Operation::new(M::GET, "/v1/notices", notices::notices, "Ask the notifier which mails wait"),
+        Operation::new(M::GET, "/v1/notices", notices::notices, "Ask the notifier which mails wait")
+            .answers::<NoticeBacklog>(),
         Operation::new(M::GET, "/v1/notices/routes", notices::routes, "Ask the notifier for the runbooks of an object")
-            .query::<notices::RoutesOptions>(),
+            .query::<notices::RoutesOptions>().answers::<MatchingRoutes>(),
         Operation::new(M::GET, "/v1/objects/{id}", objects::get, "Read a state")
-            .query::<ReadOptions>().answers::<schema::ObjectState>(),
+            .query::<ReadOptions>().answers::<NamedState>(),
         Operation::new(M::PUT, "/v1/objects/{id}", with_body::<SetState, OverrideBody>, "Set the state by an override")
             .commands().body::<OverrideBody>(),
         Operation::new(M::DELETE, "/v1/objects/{id}", commands::delete, "Delete an object and its reports")
@@ -82,9 +90,9 @@ fn scenario_operations(report: &ReportShape) -> Vec<Operation<ScenarioApp>> {
         Operation::new(M::GET, "/v1/objects/{id}/reports", objects::reports, "Read the latest report of each agent")
             .query::<ReadOptions>().answers::<Vec<ReportView>>(),
         Operation::new(M::POST, "/v1/objects/{id}/reports", reports::one, "Send a report")
-            .writes().body_like(report.one),
+            .writes().body::<Report>(),
         Operation::new(M::POST, "/v1/reports", reports::many, "Send one report, an array of reports, or one on each line")
-            .receives().query::<reports::BatchOptions>().body_like(report.one_or_many),
+            .receives().query::<reports::BatchOptions>().body::<Reports>(),
         Operation::new(M::POST, "/v1/hooks/{tool}", reports::hook, "Turn the webhook of a tool into reports")
             .receives().query::<HookOptions>().body::<serde_json::Value>(),
         Operation::new(M::POST, "/api/v2/alerts", reports::alerts, "Turn the alerts of Prometheus into reports")
@@ -108,7 +116,7 @@ fn scenario_operations(report: &ReportShape) -> Vec<Operation<ScenarioApp>> {
         Operation::new(M::PUT, "/v1/objects/{id}/withdrawal", with_body::<WithdrawVote, WithdrawalBody>, "Withdraw the vote of an agent")
             .commands().body::<WithdrawalBody>(),
         Operation::new(M::GET, SilencedObject::PATH, silences::list, "List the silences for patterns and for single objects")
-            .query::<silences::SilenceOptions>(),
+            .query::<silences::SilenceOptions>().answers::<silences::SilenceList>(),
         Operation::new(M::PUT, "/v1/silences/{id}", silences::set, "Silence a group of objects, now or later")
             .writes().body::<silences::SilenceBody>().answers::<WrittenToAll>(),
         Operation::new(M::DELETE, "/v1/silences/{id}", silences::end, "End the silence of a group")
@@ -132,7 +140,8 @@ fn common_operations<A: Send + Sync + 'static>() -> [Operation<A>; 5] {
     let text = &["text/plain"];
     [
         Operation::new(Method::GET, "/v1/me", health::me, "Read the caller's name and roles").answers::<health::Me>(),
-        Operation::new(Method::GET, "/v1/cluster", health::cluster::<A>, "List instances and partitions"),
+        Operation::new(Method::GET, "/v1/cluster", health::cluster::<A>, "List instances and partitions")
+            .answers::<health::ClusterAnswer>(),
         Operation::new(Method::GET, "/livez", health::live::<A>, "Check that the process works").formats(text),
         Operation::new(Method::GET, "/readyz", health::ready::<A>, "Check that the instance is ready")
             .query::<health::ReadyOptions>().formats(text),
@@ -147,8 +156,8 @@ pub(super) type FastPath<A> = fn(&ApiContext<A>, &Request) -> Option<BoxFuture<'
 pub(crate) struct Routes<A> {
     /// The public API.
     pub(super) operations: Vec<Operation<A>>,
-    /// Avro schemas that explain the fields in the API.
-    pub(super) schemas: Vec<&'static str>,
+    /// The author's type in the API.
+    pub(super) authored: AuthoredType,
     /// The routes that the OpenAPI document leaves out: the page, and those for other instances.
     pub(super) others: Router<ApiContext<A>>,
     pub(super) fast_path: FastPath<A>,
@@ -162,7 +171,7 @@ impl<A: Send + Sync + 'static> Routes<A> {
             StatusCode::METHOD_NOT_ALLOWED,
             "this path has no such method",
         );
-        openapi::router(self.operations, self.schemas)
+        openapi::router(self.operations, self.authored)
             .merge(self.others)
             .fallback(async |uri: axum::http::Uri| not_found(uri.path()))
             .method_not_allowed_fallback(async || no_such_method)
@@ -170,11 +179,11 @@ impl<A: Send + Sync + 'static> Routes<A> {
     }
 }
 
-/// The routes of a scenario.
-pub(crate) fn of_scenario(report: &ReportShape) -> Routes<ScenarioApp> {
+/// The routes of a scenario whose reports have this Avro schema.
+pub(crate) fn of_scenario(report_schema: &'static str) -> Routes<ScenarioApp> {
     Routes {
-        operations: scenario_operations(report),
-        schemas: vec![schema::STATE, report.schema],
+        operations: scenario_operations(),
+        authored: AuthoredType::Report(report_schema),
         others: page::routes()
             .route(batches::PATH, post(objects::states))
             .route(PART_PATH, get(lists::plain_part))

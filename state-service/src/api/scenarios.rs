@@ -1,21 +1,21 @@
 //! Tells the page which scenarios are behind the same proxy, and which other pages it links to.
 
 use axum::Json;
-use serde::{Deserialize, Serialize};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::extract::App;
 use crate::config::PageLink;
 
 /// The scenarios of an installation, in the order of `--installed-scenarios`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, JsonSchema)]
 pub(crate) struct InstalledScenarios {
     scenarios: Vec<InstalledScenario>,
     /// The links of `--page-link`.
-    #[serde(default)]
     links: Vec<PageLink>,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, JsonSchema)]
 struct InstalledScenario {
     /// Its application id.
     name: String,

@@ -5,6 +5,7 @@ use common::{
     process::time::now_ms,
     schema::{SetPatternSilence, pattern::ObjectPatterns},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -25,7 +26,7 @@ use crate::{
 };
 
 /// Body of a request that silences a group of objects.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SilenceBody {
     objects: Vec<String>,
@@ -116,7 +117,7 @@ pub(super) async fn end(
 }
 
 /// Query parameters of a request for the silences. All but `object` are as in [`ListOptions`].
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SilenceOptions {
     /// Of the silences for patterns, return only those that match this object.
@@ -138,7 +139,7 @@ impl SilenceOptions {
 }
 
 /// All silences for patterns, and a page of those for single objects.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct SilenceList {
     silences: Vec<ListedSilence>,
     #[serde(flatten)]

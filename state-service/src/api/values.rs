@@ -21,7 +21,10 @@ use super::{
     extract::{ObjectId, Params, ReadOptions, Running, WriteRequest},
     lists::ListOptions,
     objects::{batch, pass_on},
-    openapi::Operation,
+    openapi::{
+        Operation,
+        authored::{AuthoredType, ServiceValue},
+    },
     routes::Routes,
     watch::{self, WatchOptions},
 };
@@ -49,9 +52,9 @@ pub(crate) fn routes<S: Service>() -> Routes<ValueApp<S>> {
     Routes {
         operations: vec![
             Operation::new(M::GET, "/v1/objects", list::<S>, "List values")
-                .query::<ListOptions>().without(&["verdict", "incident"]).answers::<Page<ValueView>>(),
+                .query::<ListOptions>().without(&["verdict", "incident"]).answers::<Page<ServiceValue>>(),
             Operation::new(M::GET, "/v1/objects/{id}", value::<S>, "Read a value")
-                .query::<ReadOptions>(),
+                .query::<ReadOptions>().answers::<ServiceValue>(),
             Operation::new(M::PUT, "/v1/objects/{id}", set::<S>, "Set a value")
                 .writes().body::<ValueView>(),
             Operation::new(M::DELETE, "/v1/objects/{id}", delete::<S>, "Delete a value, and its rows in named stores")
@@ -59,7 +62,7 @@ pub(crate) fn routes<S: Service>() -> Routes<ValueApp<S>> {
             Operation::new(M::GET, "/v1/watch", watch::<S>, "Get the current values, then all that the service publishes")
                 .query::<WatchOptions>().without(&["verdict"]).formats(&["text/event-stream"]),
         ],
-        schemas: Vec::new(),
+        authored: AuthoredType::Value(S::VALUE_SCHEMA),
         others: Router::new().route(batches::PATH, post(values::<S>)),
         fast_path: |_, _| None,
     }

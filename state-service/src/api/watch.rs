@@ -10,6 +10,7 @@ use axum::{
 };
 use common::http::{Problem, access::Peer};
 use futures_util::{StreamExt as _, stream};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{
@@ -24,7 +25,7 @@ use crate::{
 };
 
 /// Query parameters of a watch request.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct WatchOptions {
     /// Send only transitions from or to one of these verdicts, which are separated by commas.

@@ -14,7 +14,7 @@ pub(crate) mod repair;
 pub(crate) mod rule_set;
 pub(crate) mod rules;
 pub(crate) mod selection;
-mod timeline;
+pub(crate) mod timeline;
 
 use archive::{ArchiveEntry, ArchiveReader, IncidentArchive};
 use selection::{IncidentPage, IncidentQuery, IncidentStatus, ListedIncident};

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use common::schema::{Event, Incident, IncidentEvent, Phase};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::objects::{filter::IdFilter, list::VerdictFilter};
 
 /// An incident with its object.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub(crate) struct ListedIncident {
     pub(crate) object_id: String,
     #[serde(flatten)]
@@ -33,7 +34,7 @@ impl ListedIncident {
 }
 
 /// Is an incident open or over?
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum IncidentStatus {
     Open,
@@ -113,7 +114,7 @@ pub(crate) struct PageCollector {
 }
 
 /// A page of incidents, the newest first.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct IncidentPage {
     pub(super) incidents: Vec<ListedIncident>,
     /// Value of the parameter `after` that returns the next page. The last page has none.

@@ -1,12 +1,13 @@
 //! The timeline of one incident: all that happened, in the order of time. This code is pure.
 
 use common::schema::{Event, Incident, IncidentEvent, Phase};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{archive::ArchiveEntry, selection::ListedIncident};
 
 /// An incident with its timeline.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct Timeline {
     #[serde(flatten)]
     pub(super) listed: ListedIncident,
@@ -16,7 +17,7 @@ pub(crate) struct Timeline {
 }
 
 /// Something that happened.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub(super) struct TimelineEntry {
     /// When it happened, in ms since 1970.
     pub(super) at_ms: i64,
@@ -24,7 +25,7 @@ pub(super) struct TimelineEntry {
     pub(super) what: TimelineEvent,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(tag = "event", rename_all = "SCREAMING_SNAKE_CASE")]
 pub(super) enum TimelineEvent {
     FirstReport {

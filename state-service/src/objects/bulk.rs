@@ -3,11 +3,12 @@
 use std::time::{Duration, Instant};
 
 use common::schema::{
-    Action, ClearAcknowledgement, ClearOverride, ClearSilence, SetAcknowledgement, SetSilence,
-    SetState,
+    Acknowledgement, Action, ClearAcknowledgement, ClearOverride, ClearSilence, Override,
+    SetAcknowledgement, SetSilence, SetState, Silence,
 };
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::{
     ObjectError, ObjectResult, ObjectService,
@@ -36,8 +37,17 @@ pub(crate) struct BulkCommand {
 /// The result of a [`BulkCommand`] for one object.
 pub(crate) struct BulkResult {
     pub(crate) receipt: ObjectResult<WriteReceipt>,
-    /// The acknowledgement, silence or override that the object had before; null if none.
-    pub(crate) before: Value,
+    /// The acknowledgement, silence or override that the object had before.
+    pub(crate) before: Option<Replaced>,
+}
+
+/// What a command has replaced or ended.
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+pub(crate) enum Replaced {
+    Override(Override),
+    Acknowledgement(Acknowledgement),
+    Silence(Silence),
 }
 
 impl ObjectService {
@@ -68,13 +78,13 @@ impl ObjectService {
             let mut attempts = 0;
             loop {
                 attempts += 1;
-                let mut before = Value::Null;
+                let mut before = None;
                 let receipt = Box::pin(self.attempt(&id, command, &mut before)).await;
                 match receipt {
                     // The state has changed after it was read. The next attempt sees whether a colleague has acknowledged it.
                     Err(ObjectError::VersionChanged(_)) if attempts < MAX_ATTEMPTS => continue,
                     Ok(_) | Err(ObjectError::AlreadyAcknowledged) => {}
-                    Err(_) => before = Value::Null,
+                    Err(_) => before = None,
                 }
                 return BulkResult { receipt, before };
             }
@@ -87,19 +97,21 @@ impl ObjectService {
         &self,
         id: &str,
         command: &BulkCommand,
-        before: &mut Value,
+        before: &mut Option<Replaced>,
     ) -> ObjectResult<WriteReceipt> {
         check_id(id, self.max_object_id_bytes)?;
         let id = &self.stored_id(id.to_owned(), Duration::ZERO).await?;
         let state = self.current_state(id).await?;
         let version = state.as_ref().map_or(0, |state| state.version);
-        *before = state.map_or(Value::Null, |state| match command.action {
-            Action::SetState | Action::ClearOverride => json!(state.override_),
-            Action::Acknowledge | Action::ClearAcknowledgement => json!(state.acknowledgement),
-            Action::Silence | Action::ClearSilence => json!(state.silence),
+        *before = state.and_then(|state| match command.action {
+            Action::SetState | Action::ClearOverride => state.override_.map(Replaced::Override),
+            Action::Acknowledge | Action::ClearAcknowledgement => {
+                state.acknowledgement.map(Replaced::Acknowledgement)
+            }
+            Action::Silence | Action::ClearSilence => state.silence.map(Replaced::Silence),
         });
         let must_be_free = command.action == Action::Acknowledge && !command.take_over;
-        if must_be_free && !before.is_null() {
+        if must_be_free && before.is_some() {
             return Err(ObjectError::AlreadyAcknowledged);
         }
         let args = command.arguments.clone();

@@ -1,6 +1,19 @@
 //! Shows international host names as people write them.
 
 use axum::body::Bytes;
+use common::schema::ObjectState;
+use schemars::JsonSchema;
+
+/// The state of an object, with the readable form of its id.
+#[derive(JsonSchema)]
+#[expect(dead_code, reason = "describes the result of `with_name` for OpenAPI")]
+pub(crate) struct NamedState {
+    #[serde(flatten)]
+    state: ObjectState,
+    /// The name that an international id stands for, such as `münchen.example`. Missing for other ids.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
+}
 
 /// The name that an id such as `xn--mnchen-3ya.example` stands for: `münchen.example`. `None` for all other ids.
 pub(super) fn unicode_name(object_id: &str) -> Option<String> {

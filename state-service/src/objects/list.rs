@@ -10,6 +10,7 @@ use engine::{
     runtime::{instance::query::LocalTask, store::IsMarked},
     voting::object::has_incident,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
@@ -159,7 +160,8 @@ impl ListItem for Routine {
 }
 
 /// A page of objects, sorted by id.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "{T}Page")]
 pub(crate) struct Page<T = ObjectState> {
     pub(crate) objects: Vec<T>,
     /// The international names among the objects as people write them, by object id.

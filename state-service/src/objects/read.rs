@@ -17,7 +17,8 @@ use engine::{
         processor::view,
     },
 };
-use serde::{Deserialize, Serialize};
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::Value;
 
 use super::{ObjectError, ObjectResult, ObjectService, fields, scenario::AnyScenario};
@@ -27,25 +28,25 @@ use crate::cluster::{
 };
 
 /// An agent's latest report.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct ReportView {
     agent_id: String,
     /// Does the report count in the current vote? It does not if it is too old, muted or withdrawn.
     counted: bool,
     /// Would the report count if its agent were not muted?
-    #[serde(default)]
     muted: bool,
     /// The command with which an operator has discarded the vote.
     withdrawal: Option<Withdrawal>,
     weight: u32,
     /// The fields of the report, as the agent sent them. For an agent with checks, it is that of the most serious one.
+    /// Null if the vote was recovered from the states topic.
     report: Value,
     /// The agent's checks, sorted by id.
     checks: Vec<CheckView>,
 }
 
 /// The latest report about one check of an agent.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 struct CheckView {
     /// Null if the report names no check.
     check_id: Option<String>,
@@ -56,14 +57,13 @@ struct CheckView {
     /// If the reports are events: how many of them must be valid for the check to report trouble.
     events_needed: Option<i64>,
     /// The newest valid events, at most `events_needed`.
-    #[serde(default)]
     events: Vec<Event>,
     /// The other fields of the report.
     report: Value,
 }
 
 /// The last transitions of an object.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub(crate) struct History {
     object_id: String,
     /// The newest first.

@@ -17,6 +17,7 @@ use engine::{
         silences::{PatternSilence, PatternSilences},
     },
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -33,7 +34,7 @@ use crate::cluster::{
 pub(crate) const SILENCES_PATH: &str = "/v1/internal/silences";
 
 /// A silence for patterns, as several partitions have it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct ListedSilence {
     #[serde(flatten)]
     pub(crate) silence: PatternSilence,
@@ -42,7 +43,7 @@ pub(crate) struct ListedSilence {
 }
 
 /// An object with a silence of its own.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct SilencedObject {
     object_id: String,
     silence: Silence,
@@ -57,7 +58,7 @@ impl ListItem for SilencedObject {
 }
 
 /// An object whose verdict an operator has set.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct OverriddenObject {
     object_id: String,
     #[serde(rename = "override")]

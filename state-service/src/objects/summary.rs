@@ -7,6 +7,7 @@ use engine::{
     runtime::{instance::query::LocalTask, store},
     voting::processor::late::{LateReport, LateReports},
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{ObjectResult, ObjectService, scenario::AnyScenario};
@@ -17,7 +18,7 @@ use crate::cluster::{
 };
 
 /// The number of objects with each verdict.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Summary {
     /// The scenario that decides, such as `site-attack`.
     scenario: String,
@@ -50,7 +51,7 @@ fn is_zero(number: &u64) -> bool {
 }
 
 /// The number of objects with a verdict.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 struct VerdictCount {
     verdict: String,
     /// How serious the verdict is; null for `UNDETERMINED`.

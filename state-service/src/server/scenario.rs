@@ -72,7 +72,7 @@ fn serve(
         let host = Host::open(
             settings.common.clone(),
             settings.name,
-            routes::of_scenario(&settings.report),
+            routes::of_scenario(settings.report_schema),
             settings.address_header.clone(),
             settings.processes,
             settings.signing_keys.clone(),
@@ -106,7 +106,7 @@ async fn prepare(
     let topics = host.topics(settings.name, Some(settings.stored_rules), &identity);
     let (registry, layout) = tokio::try_join!(host.registry(), topics)?;
     host.pin_schemas(&registry, &layout).await;
-    let report_schema = settings.report.schema;
+    let report_schema = settings.report_schema;
     let schemas = RegisteredSchemas::register(&host.names, registry.clone(), report_schema).await?;
     match (&layout.archive, settings.written_rules) {
         (Err(why), _) => tracing::warn!("{why}"),

@@ -16,7 +16,7 @@ use engine::{
 use super::{launcher::Launcher, schemas::RegisteredSchemas, stored_rules::StoredRules};
 use crate::{
     agents::{AgentsNeeded, list::AgentRules},
-    api::{routes::ReportShape, scenarios::InstalledScenarios},
+    api::scenarios::InstalledScenarios,
     config::{Common, ProgramSettings},
     hooks::Hooks,
     incidents::{
@@ -37,7 +37,7 @@ pub(crate) struct ScenarioSettings {
     pub(super) processes: usize,
     pub(super) signing_keys: Option<PathBuf>,
     pub(super) source_topic: Option<String>,
-    pub(crate) report: ReportShape,
+    pub(crate) report_schema: &'static str,
     pub(super) stored_rules: StoredRules,
     /// `None` if a program has built its `Config` itself.
     pub(super) written_rules: Option<RuleSet>,
@@ -81,7 +81,7 @@ impl ScenarioSettings {
                 * usize::from(settings.installed_instances),
             signing_keys: config.signing_keys.clone(),
             source_topic: settings.other_source_topic().map(str::to_owned),
-            report: ReportShape::of::<S>(),
+            report_schema: S::report_schema(),
             stored_rules: StoredRules::of::<S>(),
             rules_id: config.rule_flags().id(written_rules.as_ref()),
             written_rules,

@@ -2,6 +2,7 @@
 //!
 //! Stored rows contain [`Incident`], too: a new field or a new order of variants needs a new layout of rows.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{avro::put, schema::Severity};
@@ -16,7 +17,7 @@ pub const RULES_IN_FORCE: &str = include_schema!("rules-in-force.avsc");
 pub const RULE_FILE: &str = include_schema!("rule-file.avsc");
 
 /// An alarm with its pauses. It is over when the object has been normal for some time, by default a minute.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Incident {
     /// Names the incident in the API and in the incidents topic.
     pub id: String,
@@ -50,7 +51,7 @@ pub struct Incident {
 }
 
 /// Where an incident stands.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Phase {
     /// The verdict is an alarm.
@@ -70,7 +71,7 @@ pub enum Phase {
 }
 
 /// The first report of trouble before an alarm. From then on, at least one agent reported trouble.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FirstReport {
     /// The agent that saw it first.
     pub agent_id: String,
@@ -79,7 +80,7 @@ pub struct FirstReport {
 }
 
 /// The highest measurement of an incident.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Peak {
     /// The kind of trouble in the agent's words, such as `http-flood`.
     pub kind: Option<String>,
@@ -90,7 +91,7 @@ pub struct Peak {
 }
 
 /// A time within an incident in which the verdict was normal, or the agents were silent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Pause {
     /// When the pause began, in ms since 1970.
     pub from_ms: i64,
@@ -101,7 +102,7 @@ pub struct Pause {
 }
 
 /// The first acknowledgement of an incident. It stays in the story when the acknowledgement ends.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Taken {
     /// Name of the operator who took the incident.
     pub operator: Option<String>,

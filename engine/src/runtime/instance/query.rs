@@ -12,6 +12,7 @@ use std::{
 
 use common::{kafka::partitioner::partition_of, schema::Capability};
 use parking_lot::RwLock;
+use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::sync::watch;
 
@@ -71,7 +72,7 @@ impl LocalTask {
 }
 
 /// The cluster, that is, all instances of the application, as this instance sees them. Serialised as JSON.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct ClusterView {
     /// Id of this instance.
     pub instance: InstanceId,
@@ -88,6 +89,7 @@ pub struct ClusterView {
     /// The assignment of each partition.
     pub tasks: Vec<TaskView>,
     /// Progress of the stores of this instance without a running task: standbys, and stores being restored.
+    #[schemars(with = "BTreeMap<String, RestoreProgress>")]
     pub stores: BTreeMap<u32, RestoreProgress>,
     /// Consumers that have joined the application's consumer group by mistake.
     pub strangers: Vec<String>,
@@ -101,7 +103,7 @@ pub struct ClusterView {
 }
 
 /// An instance, as another instance sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct InstanceView {
     /// Id of the instance.
     pub id: InstanceId,
@@ -112,11 +114,12 @@ pub struct InstanceView {
     /// Does the instance send heartbeats?
     pub present: bool,
     /// Progress of the instance's incomplete stores, by partition, as of its last heartbeat.
+    #[schemars(with = "BTreeMap<String, RestoreRow>")]
     pub restores: BTreeMap<u32, RestoreRow>,
 }
 
 /// The assignment of a partition.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct TaskView {
     /// Number of the partition.
     pub partition: u32,
@@ -131,7 +134,7 @@ pub struct TaskView {
 }
 
 /// An instance that keeps a copy of a partition's store.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct StandbyView {
     /// Id of the instance.
     pub instance: InstanceId,

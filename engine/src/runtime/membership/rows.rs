@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{MAX_SUSPECTED_AFTER, SUSPECTED_AFTER};
@@ -62,7 +63,7 @@ fn first_object_layout() -> u8 {
 }
 
 /// Progress of a store that is being restored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RestoreRow {
     /// Changelog records left to read; `None` if unknown.
     pub remaining: Option<i64>,

@@ -7,6 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use schemars::JsonSchema;
 use serde::Serialize;
 
 /// Minimum time between two measurements of the speed. With a shorter time, the results would vary too much.
@@ -16,7 +17,7 @@ const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
 const LATEST: f64 = 0.4;
 
 /// What the restorer does with a store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RestorePhase {
     /// Nothing: the store is only kept on disk.
@@ -28,7 +29,7 @@ pub enum RestorePhase {
 }
 
 /// How far a store has read its changelog, and how fast it reads.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct RestoreProgress {
     /// What the restorer does with the store.
     pub phase: RestorePhase,

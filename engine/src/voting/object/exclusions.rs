@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use itertools::{Either, Itertools as _};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{MAX_WHY_BYTES, Object};
@@ -19,7 +20,7 @@ use crate::voting::{
 const MAX_WITHDRAWALS: usize = 100;
 
 /// An operator has discarded a vote.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Withdrawal {
     /// Name of the operator.
     pub operator: Option<String>,

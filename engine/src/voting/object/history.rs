@@ -3,6 +3,7 @@
 //! Most objects have no history: it begins with the transition after the first verdict.
 
 use common::schema::{Basis, Cause};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::CurrentState;
@@ -35,9 +36,10 @@ pub(crate) struct HistoryEntry {
 
 /// What an operator did to an object. Stores keep an action as its position in this enum. So only append new actions,
 /// and never reorder them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename = "Action", rename_all = "SCREAMING_SNAKE_CASE")]
 #[non_exhaustive]
+#[schemars(rename = "OperatorAction")]
 pub enum OperatorAction {
     /// Set the state by an override.
     SetState,

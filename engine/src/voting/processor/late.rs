@@ -1,6 +1,7 @@
 //! Remembers the agents whose reports have just come too late to count, so that the API can name them.
 
 use parking_lot::Mutex;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// An agent is named for this time after its late report, in ms.
@@ -9,7 +10,7 @@ const NAMED_FOR_MS: i64 = 120_000;
 const MAX_AGENTS: usize = 20;
 
 /// A report that was older than the freshness of votes when it was processed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LateReport {
     /// The agent that has sent the report.
     pub agent_id: String,

@@ -2,6 +2,7 @@
 //! verdict, and until when.
 
 use common::schema::{Cause, ObjectState, State, Verdict as _, VoteValue as _};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -20,7 +21,7 @@ use crate::{
 const MAX_EXPIRIES: usize = 1_000;
 
 /// An object with a routine verdict.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename = "Routine")]
 pub struct RoutineWith<T> {
     /// Its state.

@@ -9,6 +9,7 @@ use common::{
         Verdict as _, Vote,
     },
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -173,7 +174,7 @@ pub fn may_be_in_trouble<S: Scenario>(row: &[u8]) -> bool {
 }
 
 /// An object that is in trouble, with what its agents report now.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename = "Alarm")]
 pub struct AlarmWith<T> {
     /// Id of the object.
@@ -278,7 +279,7 @@ pub fn alarm_with<S: Scenario, T: From<ObjectState>>(
 }
 
 /// A transition of an object, as the API shows it: with the name of the verdict instead of its index.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename = "Transition")]
 pub struct TransitionWith<A> {
     /// Number of the transition: the object's first one is 1.

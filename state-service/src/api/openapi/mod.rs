@@ -1,7 +1,7 @@
 //! The operations of the API. The router and the OpenAPI document are made from the same list of them.
 //!
-//! The document takes the parameters and fields from the types that the handler reads. A new query parameter also needs a
-//! sentence in [`PARAMETERS`].
+//! The document takes the parameters and fields from the types that the handler reads and returns, which derive
+//! `JsonSchema`. A new query parameter also needs a sentence in [`PARAMETERS`].
 
 use std::sync::Arc;
 
@@ -13,14 +13,19 @@ use axum::{
     response::Response,
     routing::{MethodFilter, MethodRouter, on},
 };
-use engine::scenario::general::Scenario;
+use common::http::Problem;
 use futures_util::future::BoxFuture;
-use serde::de::DeserializeOwned;
+use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Value, json};
 
+use self::{
+    authored::AuthoredType,
+    schemas::{SchemaFn, Schemas},
+};
 use super::{commands::Written, context::ApiContext, extract::WriteOptions, reports::Received};
 
-mod shape;
+pub(super) mod authored;
+mod schemas;
 
 /// The meaning of each parameter in a path or a query.
 const PARAMETERS: &[(&str, &str)] = &[
@@ -105,9 +110,6 @@ const PARAMETERS: &[(&str, &str)] = &[
     ),
 ];
 
-/// Makes a JSON Schema.
-type Shape = fn() -> Value;
-
 /// A handler whose type is erased, so that axum's generic code is compiled once for all routes.
 type BoxedHandler<A> =
     Arc<dyn Fn(Request, ApiContext<A>) -> BoxFuture<'static, Response> + Send + Sync>;
@@ -124,11 +126,12 @@ pub(super) struct OperationDoc {
     method: Method,
     path: &'static str,
     summary: &'static str,
-    query: Option<Shape>,
+    query: Option<SchemaFn>,
     /// Fields of `query` that this operation refuses.
     refused: &'static [&'static str],
-    body: Option<Shape>,
-    answer: Shape,
+    body: Option<SchemaFn>,
+    /// The type of a response in JSON.
+    answer: Option<SchemaFn>,
     /// The media types of the answer.
     formats: &'static [&'static str],
     /// Does the operation answer 202 unless it waits?
@@ -139,7 +142,7 @@ pub(super) struct OperationDoc {
 }
 
 impl<A: Send + Sync + 'static> Operation<A> {
-    /// An operation without a query or a body, which answers with a JSON object.
+    /// An operation without a query or a body. It needs [`Self::answers`] if it responds with JSON.
     pub(crate) fn new<T: 'static>(
         method: Method,
         path: &'static str,
@@ -166,7 +169,7 @@ impl<A: Send + Sync + 'static> Operation<A> {
             query: None,
             refused: &[],
             body: None,
-            answer: || json!({"type": "object"}),
+            answer: None,
             formats: &[JSON],
             is_write: false,
             has_if_match: false,
@@ -179,8 +182,8 @@ impl<A: Send + Sync + 'static> Operation<A> {
     }
 
     /// The query has the fields of `T`.
-    pub(crate) fn query<T: DeserializeOwned>(mut self) -> Self {
-        self.doc.query = Some(shape::of::<T>);
+    pub(crate) fn query<T: JsonSchema>(mut self) -> Self {
+        self.doc.query = Some(T::json_schema);
         self
     }
 
@@ -191,20 +194,14 @@ impl<A: Send + Sync + 'static> Operation<A> {
     }
 
     /// The body is a `T`.
-    pub(crate) fn body<T: DeserializeOwned>(mut self) -> Self {
-        self.doc.body = Some(shape::of::<T>);
-        self
-    }
-
-    /// `shape` is one of a [`ReportShape`].
-    pub(crate) fn body_like(mut self, shape: fn() -> Value) -> Self {
-        self.doc.body = Some(shape);
+    pub(crate) fn body<T: JsonSchema>(mut self) -> Self {
+        self.doc.body = Some(SchemaGenerator::subschema_for::<T>);
         self
     }
 
     /// The answer is a `T`.
-    pub(crate) fn answers<T: DeserializeOwned>(mut self) -> Self {
-        self.doc.answer = shape::of::<T>;
+    pub(crate) fn answers<T: JsonSchema>(mut self) -> Self {
+        self.doc.answer = Some(SchemaGenerator::subschema_for::<T>);
         self
     }
 
@@ -240,81 +237,33 @@ impl<A: Send + Sync + 'static> Operation<A> {
     }
 }
 
-/// The reports of a scenario, for the document.
-pub(crate) struct ReportShape {
-    /// The Avro schema.
-    pub(crate) schema: &'static str,
-    pub(super) one: Shape,
-    pub(super) one_or_many: Shape,
-}
-
-impl ReportShape {
-    pub(crate) fn of<S: Scenario>() -> Self {
-        Self {
-            schema: S::report_schema(),
-            one: report::<S::Report>,
-            one_or_many: reports::<S::Report>,
-        }
-    }
-}
-
-/// The schema of one `T`, or of a list of them.
-fn reports<T: DeserializeOwned>() -> Value {
-    json!({"anyOf": [report::<T>(), {"type": "array", "items": report::<T>()}]})
-}
-
-/// The schema of `T`, without required fields.
-fn report<T: DeserializeOwned>() -> Value {
-    let mut schema = shape::of::<T>();
-    schema["required"] = json!([]);
-    let checks = shape::of::<common::schema::CheckFields>();
-    if let Some(fields) = schema["properties"].as_object_mut() {
-        for (name, field) in checks["properties"].as_object().into_iter().flatten() {
-            fields.entry(name).or_insert_with(|| field.clone());
-        }
-    }
-    schema
-}
-
 const JSON: &str = "application/json";
+const PROBLEM_JSON: &str = "application/problem+json";
 
-/// Routes the operations, and serves their document. `schemas` are Avro schemas, from which the fields of types with the
-/// same name get their descriptions.
+/// Routes the operations, and serves their document.
 pub(super) fn router<A: Send + Sync + 'static>(
     operations: Vec<Operation<A>>,
-    schemas: Vec<&'static str>,
+    authored: AuthoredType,
 ) -> Router<ApiContext<A>> {
     let docs = Vec::from_iter(operations.iter().map(|one| one.doc.clone()));
-    let serve = async move || axum::Json(document(&docs, &schemas));
+    let serve = async move || axum::Json(document(&docs, authored));
     let router = Router::new().route("/v1/openapi.json", axum::routing::get(serve));
     operations.into_iter().fold(router, |router, one| {
         router.route(one.doc.path, one.handler)
     })
 }
 
-fn document(operations: &[OperationDoc], schemas: &[&str]) -> Value {
-    let problem = json!({"title": "Problem", "type": "object", "required": ["status", "detail"], "properties": {
-        "type": {"type": "string"},
-        "title": {"type": "string"},
-        "status": {"type": "integer"},
-        "detail": {"type": "string", "description": "What is wrong, and what to do."},
-    }});
-    let (mut paths, mut types) = (json!({}), json!({}));
+fn document(operations: &[OperationDoc], authored: AuthoredType) -> Value {
+    let mut schemas = Schemas::new();
+    let mut paths = json!({});
     for doc in operations {
-        paths[doc.path][doc.method.as_str().to_lowercase()] = doc.describe();
+        paths[doc.path][doc.method.as_str().to_lowercase()] = doc.describe(&mut schemas);
     }
-    let mut responses = json!({"Problem": {
-        "description": "An error. After status 503, try again as `Retry-After` says.",
-        "content": {"application/problem+json": {"schema": problem}},
-    }});
-    name_types(&mut paths, &mut types);
-    name_types(&mut responses, &mut types);
-    for schema in schemas {
-        explain(
-            &serde_json::from_str(schema).unwrap_or_default(),
-            &mut types,
-        );
-    }
+    let problem = schemas.response(SchemaGenerator::subschema_for::<Problem>);
+    let (authored_name, authored_schema) = authored.component(&mut schemas);
+    let mut components = schemas.into_components();
+    components.insert(authored_name, authored_schema);
+    components.sort_keys();
     json!({
         "openapi": "3.1.0",
         "info": {"title": "shared-state", "version": common::RELEASE},
@@ -322,8 +271,11 @@ fn document(operations: &[OperationDoc], schemas: &[&str]) -> Value {
         "security": [{}, {"password": []}, {"token": []}],
         "paths": paths,
         "components": {
-            "schemas": types,
-            "responses": responses,
+            "schemas": components,
+            "responses": {"Problem": {
+                "description": "An error. After status 503, try again as `Retry-After` says.",
+                "content": {PROBLEM_JSON: {"schema": problem}},
+            }},
             "securitySchemes": {
                 "password": {"type": "http", "scheme": "basic"},
                 "token": {"type": "http", "scheme": "bearer"},
@@ -333,21 +285,44 @@ fn document(operations: &[OperationDoc], schemas: &[&str]) -> Value {
 }
 
 impl OperationDoc {
-    fn describe(&self) -> Value {
-        let content = self.formats.iter().map(|format| match *format {
-            JSON => (*format, json!({"schema": (self.answer)()})),
+    fn describe(&self, schemas: &mut Schemas) -> Value {
+        let parameters = [self.parameters(), self.headers()].concat();
+        let mut operation =
+            json!({"operationId": self.id(), "summary": self.summary, "parameters": parameters});
+        if let Some(body) = self.body {
+            operation["requestBody"] =
+                json!({"required": true, "content": {JSON: {"schema": schemas.request(body)}}});
+        }
+        operation["responses"] = self.responses(schemas);
+        operation
+    }
+
+    /// The name of the operation in generated clients, such as `get_objects_id`.
+    fn id(&self) -> String {
+        let path = self.path.trim_start_matches("/v1");
+        let words = path.split(|c: char| !c.is_alphanumeric());
+        let words = Vec::from_iter(words.filter(|word| !word.is_empty()));
+        format!(
+            "{}_{}",
+            self.method.as_str().to_lowercase(),
+            words.join("_")
+        )
+    }
+
+    fn has_etag(&self) -> bool {
+        self.method == Method::GET && self.formats.contains(&JSON)
+    }
+
+    fn responses(&self, schemas: &mut Schemas) -> Value {
+        let answer = self.answer.map(|answer| schemas.response(answer));
+        let content = Value::from_iter(self.formats.iter().map(|format| match *format {
+            JSON => (*format, json!({"schema": answer})),
             _ => (*format, json!({"schema": {"type": "string"}})),
-        });
-        let content = Value::from_iter(content);
+        }));
+        let problem = json!({"$ref": "#/components/responses/Problem"});
         let mut responses =
             json!({"200": {"description": "The request has succeeded.", "content": content}});
-        let mut parameters = self.parameters();
-        let mut header = |name: &str, text: &str| {
-            parameters.push(json!({"name": name, "in": "header", "description": text, "schema": {"type": "string"}}));
-        };
-        let problem = json!({"$ref": "#/components/responses/Problem"});
-        if self.method == Method::GET && self.formats.contains(&JSON) {
-            header("If-None-Match", "The `ETag` of an earlier answer.");
+        if self.has_etag() {
             responses["200"]["headers"] = json!({"ETag": {"schema": {"type": "string"}}});
             responses["304"] = json!({"description": "The answer is still the same."});
         }
@@ -356,38 +331,36 @@ impl OperationDoc {
             responses["202"] = json!({"description": text, "content": content});
         }
         if self.has_if_match {
-            header(
-                "If-Match",
-                "The `ETag` or the version that the state must still have.",
-            );
             responses["412"] = problem.clone();
         }
         if self.lists_refused {
-            let mut content = content;
-            content["application/problem+json"] =
-                json!({"schema": {"$ref": "#/components/schemas/Problem"}});
+            // Generated clients choose a parser by the status alone, so both media types name both forms.
+            let either =
+                json!({"schema": {"anyOf": [answer, {"$ref": "#/components/schemas/Problem"}]}});
+            let content = json!({JSON: either, PROBLEM_JSON: either});
             let text = "An error. If it is about single reports, the list `refused` has them.";
             for status in ["403", "413", "422", "503"] {
                 responses[status] = json!({"description": text, "content": content});
             }
         }
         responses["default"] = problem;
-        let words = self
-            .path
-            .trim_start_matches("/v1")
-            .split(|c: char| !c.is_alphanumeric());
-        let words = words.filter(|word| !word.is_empty());
-        let id = words.fold(self.method.as_str().to_lowercase(), |id, word| {
-            format!("{id}_{word}")
-        });
-        let mut operation =
-            json!({"operationId": id, "summary": self.summary, "parameters": parameters});
-        if let Some(body) = self.body {
-            operation["requestBody"] =
-                json!({"required": true, "content": {JSON: {"schema": body()}}});
-        }
-        operation["responses"] = responses;
-        operation
+        responses
+    }
+
+    fn headers(&self) -> Vec<Value> {
+        let (name, text) = if self.has_etag() {
+            ("If-None-Match", "The `ETag` of an earlier answer.")
+        } else if self.has_if_match {
+            (
+                "If-Match",
+                "The `ETag` or the version that the state must still have.",
+            )
+        } else {
+            return Vec::new();
+        };
+        vec![
+            json!({"name": name, "in": "header", "description": text, "schema": {"type": "string"}}),
+        ]
     }
 
     /// The parameters of the path and of the query.
@@ -406,66 +379,16 @@ impl OperationDoc {
         let mut all = Vec::from_iter(
             in_path.map(|name| parameter(name, "path", true, &json!({"type": "string"}))),
         );
-        let query = self.query.map(|shape| shape()).unwrap_or_default();
+        let query = self.query.map(schemas::of_query).unwrap_or_default();
         for (name, schema) in query["properties"].as_object().into_iter().flatten() {
             let required = query["required"]
                 .as_array()
                 .is_some_and(|all| all.iter().any(|one| one == name));
             if !self.refused.contains(&name.as_str()) {
-                // A query has no null.
-                all.push(parameter(
-                    name,
-                    "query",
-                    required,
-                    schema.pointer("/anyOf/0").unwrap_or(schema),
-                ));
+                all.push(parameter(name, "query", required, schema));
             }
         }
         all
-    }
-}
-
-/// Moves each schema with a title to `types`, and leaves a reference. If two types have the same name, as generic ones
-/// can, the second one stays in its place.
-fn name_types(value: &mut Value, types: &mut Value) {
-    match value {
-        Value::Array(items) => items.iter_mut().for_each(|item| name_types(item, types)),
-        Value::Object(fields) => fields
-            .values_mut()
-            .for_each(|field| name_types(field, types)),
-        _ => {}
-    }
-    let Some(name) = value["title"].as_str().map(str::to_owned) else {
-        return;
-    };
-    if types.get(&name).is_none_or(|known| known == value) {
-        let reference = json!({"$ref": format!("#/components/schemas/{name}")});
-        types[&name] = std::mem::replace(value, reference);
-    } else if let Some(fields) = value.as_object_mut() {
-        fields.shift_remove("title");
-    }
-}
-
-/// Copies the documentation of the records in an Avro schema to the types with the same names.
-fn explain(avro: &Value, types: &mut Value) {
-    avro.as_array()
-        .into_iter()
-        .flatten()
-        .for_each(|branch| explain(branch, types));
-    if let Some(items) = avro.get("items") {
-        explain(items, types);
-    }
-    for field in avro["fields"].as_array().into_iter().flatten() {
-        explain(&field["type"], types);
-        let (record, name) = (
-            avro["name"].as_str().unwrap_or_default(),
-            field["name"].as_str().unwrap_or_default(),
-        );
-        if let Some(property) = types.pointer_mut(&format!("/{record}/properties/{name}"))
-            && let Some(text) = field.get("doc")
-        {
-            property["description"] = text.clone();
-        }
     }
 }
 

@@ -1,9 +1,9 @@
 //! Holds the document against the router, the manual and a golden file.
 
-use std::{fs, net::Ipv4Addr, path::Path, sync::LazyLock};
+use std::{fs, path::Path, sync::LazyLock};
 
 use axum::http::StatusCode;
-use serde::Deserialize;
+use engine::scenario::general::Scenario as _;
 use site_attack::SiteAttack;
 
 use super::*;
@@ -24,18 +24,17 @@ async fn ask(url: &str, method: &str, path: &str) -> (StatusCode, Value) {
 /// To accept a change: `UPDATE_EXPECT=1 cargo test -p state-service openapi`.
 #[tokio::test]
 async fn the_document_is_as_checked_in() {
-    let url = starting(routes::of_scenario(&ReportShape::of::<SiteAttack>())).await;
+    let url = starting(routes::of_scenario(SiteAttack::report_schema())).await;
     let (_, document) = ask(&url, "get", "/v1/openapi.json").await;
     let text = format!("{document:#}\n");
     assert!(
         !text.contains("\"description\": null"),
         "a parameter is missing in PARAMETERS"
     );
-    // A query whose type refuses a placeholder would lose all its parameters.
     for (name, _) in PARAMETERS {
         assert!(
             text.contains(&format!(r#""name": "{name}""#)),
-            "{name} is missing"
+            "no operation has the parameter {name}"
         );
     }
     expect_test::expect_file!["../../../golden/openapi.json"].assert_eq(&text);
@@ -45,7 +44,7 @@ async fn the_document_is_as_checked_in() {
 async fn the_router_and_the_manual_have_the_operations_of_the_document() {
     let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/api.md");
     let manual = fs::read_to_string(manual).unwrap();
-    let url = starting(routes::of_scenario(&ReportShape::of::<SiteAttack>())).await;
+    let url = starting(routes::of_scenario(SiteAttack::report_schema())).await;
     let (_, document) = ask(&url, "get", "/v1/openapi.json").await;
     for (path, operations) in document["paths"].as_object().unwrap() {
         for method in ["get", "put", "post", "patch", "delete"] {
@@ -67,25 +66,4 @@ async fn the_router_and_the_manual_have_the_operations_of_the_document() {
             );
         }
     }
-}
-
-#[test]
-fn a_shape_follows_from_what_a_type_reads() {
-    #[derive(Deserialize)]
-    #[allow(dead_code, reason = "only the types matter")]
-    struct Order {
-        ids: Vec<String>,
-        #[serde(rename = "for")]
-        seconds: Option<u32>,
-        #[serde(default)]
-        force: bool,
-    }
-    let expected = json!({"title": "Order", "type": "object", "required": ["ids"], "properties": {
-        "ids": {"type": "array", "items": {"type": "string"}},
-        "for": {"anyOf": [{"type": "integer"}, {"type": "null"}]},
-        "force": {"type": "boolean"},
-    }});
-    assert_eq!(shape::of::<Order>(), expected);
-    // This type refuses the placeholder.
-    assert_eq!(shape::of::<Ipv4Addr>(), json!({}));
 }

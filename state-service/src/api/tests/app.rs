@@ -147,7 +147,7 @@ impl TestApp {
             let stage = ServiceStage::Running(cluster, Arc::new(app));
             serve(
                 listener,
-                routes::of_scenario(&erased.report),
+                routes::of_scenario(erased.report_schema),
                 stage,
                 access.clone(),
                 Arc::clone(&budgets[index]),
@@ -273,11 +273,11 @@ pub(crate) async fn starting<A: Send + Sync + 'static>(routes: Routes<A>) -> Str
     url
 }
 
-async fn listen() -> TcpListener {
+pub(super) async fn listen() -> TcpListener {
     TcpListener::bind("127.0.0.1:0").await.unwrap()
 }
 
-fn url(listener: &TcpListener) -> String {
+pub(super) fn url(listener: &TcpListener) -> String {
     format!("http://{}", listener.local_addr().unwrap())
 }
 

@@ -1,6 +1,7 @@
 //! Tests the whole API over HTTP, in this process and without Kafka. [`app`] explains the set-up.
 
 use axum::routing::get;
+use engine::scenario::general::Scenario as _;
 use serde_json::{Value, json};
 use site_attack::SiteAttack;
 
@@ -9,6 +10,7 @@ use super::routes;
 mod agents;
 mod app;
 mod commands;
+mod document;
 mod limits;
 mod list;
 mod reads;
@@ -47,7 +49,7 @@ fn column(list: &Value, name: &str) -> Value {
 
 #[tokio::test]
 async fn a_starting_service_shows_the_page_and_says_what_it_waits_for() {
-    let url = starting(routes::of_scenario(&routes::ReportShape::of::<SiteAttack>())).await;
+    let url = starting(routes::of_scenario(SiteAttack::report_schema())).await;
     let client = reqwest::Client::new();
     for path in ["/", "/livez", "/metrics"] {
         assert_eq!(send(client.get(format!("{url}{path}"))).await.status, 200);
@@ -68,7 +70,7 @@ async fn a_starting_service_shows_the_page_and_says_what_it_waits_for() {
 
 #[tokio::test]
 async fn a_panic_in_a_handler_is_answered_with_500() {
-    let mut routes = routes::of_scenario(&routes::ReportShape::of::<SiteAttack>());
+    let mut routes = routes::of_scenario(SiteAttack::report_schema());
     let broken = async || -> String { panic!("this handler is broken") };
     routes.others = routes.others.route("/broken", get(broken));
     let url = starting(routes).await;

@@ -3,13 +3,14 @@
 use std::num::NonZeroU32;
 
 use common::schema::pattern::ObjectPatterns;
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{clients::Proxies, per_site::PerSite};
 use crate::{hooks::mapping::selectors::ItemContext, objects::login::Login};
 
 /// What a request says about all items of its body.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct HookOptions {
     /// Id of the object, instead of what the body says.
@@ -17,10 +18,12 @@ pub(crate) struct HookOptions {
     /// Id of the agent, instead of what the body says.
     pub(crate) agent: Option<String>,
     /// The number of events that make a vote, instead of what the mapping says.
+    #[schemars(with = "Option<String>")]
     pub(crate) threshold: Option<PerSite<u8>>,
     /// The number of requests within a minute that make a vote. Without it, requests are not counted.
     pub(crate) requests: Option<NonZeroU32>,
     /// Like `requests`, but served or missing static files do not count.
+    #[schemars(with = "Option<String>")]
     pub(crate) pages: Option<PerSite<NonZeroU32>>,
     /// The object of items that name none. Only a backtest has one.
     #[serde(skip)]

@@ -7,6 +7,7 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use itertools::Itertools as _;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Burst, Check, Validity, Window, window::newest_first};
@@ -22,7 +23,7 @@ const EVENTS_BYTES: usize = 40;
 
 /// Something that an agent has seen once, such as a blocked request. Stored rows contain this type, so a change needs a new
 /// section.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Event {
     /// Who or what has caused it, such as the address of an attacker.
