@@ -44,12 +44,20 @@ pub(crate) async fn serve(router: axum::Router) -> String {
     url
 }
 
+/// A flag that every notifier needs.
+const SERVICE: &str = "--service-url=http://localhost:8080";
+
 #[tokio::test]
 async fn a_reload_that_leaves_outages_without_a_recipient_keeps_the_old_routes() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let text = "[[routes]]\nname = 'all'\nrecipients = ['a@localhost']\n";
     std::fs::write(&file, text).unwrap();
-    let args = ["notifier", "--routes", file.path().to_str().unwrap()];
+    let args = [
+        "notifier",
+        SERVICE,
+        "--routes",
+        file.path().to_str().unwrap(),
+    ];
     let settings: NotifierSettings = try_parse(args.map(Into::into).into()).unwrap();
     let (current, watched) = watch::channel(settings.routes().unwrap());
     let known = read_file(&settings.config);
@@ -74,7 +82,7 @@ async fn a_routes_file_that_is_gone_is_reported() {
     let path = folder.path().join("routes.toml");
     let text = "[[routes]]\nname = \"all\"\nrecipients = [\"a@localhost\"]\n";
     std::fs::write(&path, text).unwrap();
-    let args = ["notifier", "--routes", path.to_str().unwrap()];
+    let args = ["notifier", SERVICE, "--routes", path.to_str().unwrap()];
     let settings: NotifierSettings = try_parse(args.map(Into::into).into()).unwrap();
     let health = Health::starting();
     health.set_ok(Component::KAFKA);

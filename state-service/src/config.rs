@@ -264,7 +264,7 @@ impl<S: Scenario> Validate for Config<S> {
 }
 
 /// A link from the page to another one.
-#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Clone, serde::Serialize, schemars::JsonSchema)]
 pub(crate) struct PageLink {
     name: String,
     url: String,

@@ -228,13 +228,7 @@ fn silence_is_judged_by_the_time_of_the_slowest_partition() {
         let [mut known, mut slow] = [(); 2].map(|()| InstanceAgents::new(0, 0, T0));
         known.agent("a").last_heard_ms = Some(T0 - heard * MINUTE);
         slow.add_progress(behind.map(|minutes| T0 - minutes * MINUTE));
-        let mut of_old_release = serde_json::to_value(known).unwrap();
-        of_old_release
-            .as_object_mut()
-            .unwrap()
-            .remove("complete_until_ms");
-        let parts = [of_old_release, serde_json::to_value(slow).unwrap()];
-        let parts = parts.map(|part| serde_json::from_value(part).unwrap());
+        let parts = [Some(known), Some(slow)];
         let list = AgentList::of(
             parts.into(),
             0,

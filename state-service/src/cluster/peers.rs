@@ -290,10 +290,10 @@ mod tests {
         let refusing = async || Problem::new(StatusCode::UNAUTHORIZED, "log in");
         let proxy = async || (StatusCode::SERVICE_UNAVAILABLE, "no backend");
         let cases = [
-            (at(json!({"instance": "b"})), None),
+            (at(json!({"instance": "b", "unreachable": {}})), None),
             (Router::new().route("/v1/cluster", get(starting)), None),
             (
-                at(json!({"instance": "c"})),
+                at(json!({"instance": "c", "unreachable": {}})),
                 Some("where instance c answers"),
             ),
             (at(json!("welcome")), Some("where another program answers")),

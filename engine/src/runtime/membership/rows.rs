@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use common::schema::Capability;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{MAX_SUSPECTED_AFTER, SUSPECTED_AFTER};
@@ -58,7 +59,7 @@ pub struct InstanceRow {
 }
 
 /// Progress of a store that is being restored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RestoreRow {
     /// Changelog records left to read; `None` if unknown.
     pub remaining: Option<i64>,

@@ -9,6 +9,7 @@ use common::{
         Verdict as _, Vote,
     },
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -138,7 +139,7 @@ pub fn may_be_in_trouble<S: Scenario>(row: &[u8]) -> bool {
 }
 
 /// An object that is in trouble, with what its agents report now.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Alarm {
     /// Id of the object.
     pub object_id: String,
@@ -221,7 +222,7 @@ pub fn alarm<S: Scenario>(
 }
 
 /// A transition of an object, as the API shows it: with the name of the verdict instead of its index.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Transition {
     /// Number of the transition: the object's first one is 1.
     pub version: i64,

@@ -337,44 +337,23 @@ fn pattern_silences(changed_ms: i64, all: &[(&str, i64, i64)]) -> PatternSilence
 
 #[test]
 fn the_partitions_with_the_latest_change_say_whether_work_is_planned() {
-    // What an instance with one partition sends to the others. Release 0.8 does not say when its silences were changed.
-    let instance = |changed_ms: Option<i64>, has_work: bool| {
+    // What an instance with one partition sends to the others.
+    let instance = |changed_ms: i64, has_work: bool| {
         let mut facts = AlertingFacts::default();
         let all = Vec::from_iter(has_work.then_some(("*", 0, 90)));
-        facts.add_silences(&pattern_silences(changed_ms.unwrap_or(0), &all), 20);
-        let mut sent = json!(facts);
-        if changed_ms.is_none() {
-            sent.as_object_mut().unwrap().remove("silences_changed_ms");
-        }
-        serde_json::from_value::<AlertingFacts>(sent).unwrap()
+        facts.add_silences(&pattern_silences(changed_ms, &all), 20);
+        serde_json::from_value::<AlertingFacts>(json!(facts)).unwrap()
     };
     for (case, one, other, is_planned) in [
         (
             "a stuck partition misses the end",
-            (Some(10), true),
-            (Some(15), false),
+            (10, true),
+            (15, false),
             false,
         ),
-        (
-            "it misses the beginning",
-            (Some(0), false),
-            (Some(10), true),
-            true,
-        ),
-        (
-            "a request has missed it",
-            (Some(15), true),
-            (Some(15), false),
-            false,
-        ),
-        ("both have it", (Some(10), true), (Some(10), true), true),
-        ("beside release 0.8", (None, true), (Some(10), true), true),
-        (
-            "only release 0.8 has partitions",
-            (None, true),
-            (None, false),
-            true,
-        ),
+        ("it misses the beginning", (0, false), (10, true), true),
+        ("a request has missed it", (15, true), (15, false), false),
+        ("both have it", (10, true), (10, true), true),
     ] {
         for (first, second) in [(one, other), (other, one)] {
             let mut facts = instance(first.0, first.1);
