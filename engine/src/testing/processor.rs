@@ -217,6 +217,29 @@ impl<P: Processor> ProcessorDriver<P> {
         self.task.store()
     }
 
+    /// Restores the empty store from the rows of a changelog, and starts the task on it.
+    ///
+    /// # Panics
+    /// Panics if the task cannot read the rows.
+    #[doc(hidden)]
+    pub fn restore(&mut self, changelog: &BTreeMap<Vec<u8>, Vec<u8>>) {
+        let store = Arc::clone(self.task.store());
+        for (key, row) in changelog {
+            let timer = key.strip_prefix(&[OBJECT]).and_then(|id| {
+                let due_ms = timers::of_row(P::Value::timer_ms, key, Some(row))?;
+                Some(timers::row_key(due_ms, id))
+            });
+            let timer = timer.as_deref().map(|key| (key, Some(&[][..])));
+            let rows = [(&key[..], Some(&row[..]))].into_iter().chain(timer);
+            self.position += 1;
+            store.apply(rows, self.position, None).expect("a store");
+        }
+        self.next_offset = store.source_offset().expect("an offset").unwrap_or(0);
+        let settings = self.settings.clone();
+        let task = Task::new(0, settings, self.processor(), store, self.next_offset);
+        self.task = task.expect("readable rows");
+    }
+
     /// Commits, and restarts the task with a processor that `change` has changed.
     #[doc(hidden)]
     pub fn restart_with(&mut self, change: impl Fn(P) -> P + Send + Sync + 'static) {

@@ -444,4 +444,6 @@ fn decode_all(rows: HashMap<String, Vec<u8>>) -> Result<(JournalContent, Positio
 }
 
 #[cfg(test)]
+mod stored_data;
+#[cfg(test)]
 mod tests;

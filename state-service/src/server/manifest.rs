@@ -295,3 +295,6 @@ fn last_in(consumer: &kafka::Consumer, topic: &str) -> Result<Manifest> {
     }
     Err(KafkaError::MessageConsumption(RDKafkaErrorCode::OperationTimedOut).into())
 }
+
+#[cfg(test)]
+mod tests;

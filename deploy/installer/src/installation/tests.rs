@@ -73,6 +73,25 @@ fn an_upgrade_keeps_the_ports_and_sends_no_test() {
     );
 }
 
+/// Users have copied this file to `.env`, and filled in its empty values.
+#[test]
+fn the_first_env_file_keeps_its_meaning() {
+    let file = EnvFile::parse(include_bytes!("../../../../tests/data/0.4/example.env")).unwrap();
+    assert!(file.errors.is_empty(), "{:?}", file.errors);
+    assert_eq!(file.variables.get("PUBLISH_AT"), "127.0.0.1:8080");
+    assert!(!file.variables.has("ADMIN_PASSWORD"));
+    let all = Installation::new(file.variables, |entry| Ok(program(entry, ""))).unwrap();
+    assert_eq!(all.scenarios[0].id(), "site-down");
+}
+
+/// With another name or mount point, Kafka would start without the data of an existing installation.
+#[test]
+fn kafka_keeps_the_volume_of_the_first_installations() {
+    let compose = include_str!("../../../compose/compose.yaml");
+    assert!(compose.contains("\nname: shared-state-prod\n"));
+    assert!(compose.contains(r#""kafka:/var/lib/kafka/data""#));
+}
+
 #[test]
 fn a_plan_is_refused_or_says_whether_the_first_scenario_is_new() {
     for (more, previous, expected) in [

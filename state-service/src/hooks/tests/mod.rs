@@ -15,6 +15,7 @@ mod events;
 mod firewalls;
 mod fuzz;
 mod samples;
+mod stored_data;
 
 /// 2026-01-31T12:00:00Z
 const NOW_MS: i64 = 1_769_860_800_000;
