@@ -20,6 +20,9 @@ use super::{
 
 /// After a read has waited for a position until its deadline, the owner's answer may take this much longer.
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
+/// An attempt that begins this close to the deadline may time out only for that reason. So its error does not replace an
+/// earlier one, which names the real cause, such as a wrong token.
+const LATE_ATTEMPT: Duration = Duration::from_secs(1);
 
 /// A request to read one object.
 pub(crate) struct ObjectRead {
@@ -80,7 +83,9 @@ impl ObjectRead {
         }
         let mut may_batch =
             self.resource.is_empty() && self.at_least.is_none() && self.stale.is_zero();
+        let mut earlier_error = None;
         loop {
+            let is_late = self.deadline < Instant::now() + LATE_ATTEMPT;
             let error = match cluster
                 .locate(partition, self.is_forwarded, self.deadline)
                 .await?
@@ -120,9 +125,11 @@ impl ObjectRead {
                     }
                 }
             };
+            let error = earlier_error.filter(|_| is_late).unwrap_or(error);
             if self.is_forwarded || Instant::now() >= self.deadline {
                 return Err(error);
             }
+            earlier_error = Some(error);
         }
     }
 

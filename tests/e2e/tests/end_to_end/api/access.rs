@@ -96,18 +96,19 @@ async fn instances_behind_https_let_in_only_known_callers() -> Result<()> {
         }
 
         // Instances with different tokens must refuse each other's requests.
-        fs::write(folder.join("b.token"), "a-token-of-only-one-instance")?;
+        replace(&folder.join("b.token"), "a-token-of-only-one-instance")?;
         let mut refused = 0;
         for instance in [&a, &b] {
             let (status, body) =
                 send(&client, Method::GET, instance, path, Some(ANN), None).await?;
             let detail = body["detail"].as_str().unwrap_or_default();
-            let names_it = detail.contains("same token");
+            // The reason comes from the forwarded request, or from the regular check of the other instance.
+            let names_it = detail.contains("need the same") && detail.contains("[instances]");
             ensure!((status == StatusCode::OK) != names_it, "{status} {body}");
             refused += u32::from(names_it);
         }
         ensure!(refused == 1, "{refused} instances had to ask");
-        fs::write(folder.join("b.token"), "a-token-of-both-instances")?;
+        replace(&folder.join("b.token"), "a-token-of-both-instances")?;
         let watch = async || {
             let watch = client.get(format!("{a}/v1/watch")).bearer_auth(ANN);
             anyhow::Ok(watch.send().await?)
@@ -151,6 +152,13 @@ fn restrict(folder: &Path, ann: bool) -> Result<()> {
         fs::write(path, file.replace("NAME", name))?;
     }
     Ok(())
+}
+
+/// Replaces a file in one step. An instance that reads a half-written file ignores it for 2 s.
+fn replace(path: &Path, content: &str) -> Result<()> {
+    let new = path.with_extension("new");
+    fs::write(&new, content)?;
+    Ok(fs::rename(new, path)?)
 }
 
 fn start(app: &Application, name: &str) -> Result<Service> {
