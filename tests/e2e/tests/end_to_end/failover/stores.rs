@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::ops::Range;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use common::schema::{
     SiteAttackVerdict::{Clear, UnderAttack},
     State,
 };
-use e2e::{Api, Application, Service, TIMEOUT, run_test, until};
+use e2e::{Api, Application, Service, TIMEOUT, api::Task, run_test, until};
 use rdkafka::ClientConfig;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
@@ -226,20 +227,27 @@ fn send(producer: &BaseProducer, record: BaseRecord<'_, String, Vec<u8>>) -> Res
     }
 }
 
-/// A transaction that is still open, with one row in each partition of the changelog.
+/// A transaction that is still open, with one row in some partitions of the changelog.
 struct Open(BaseProducer);
 
 impl Open {
     async fn on_changelog(app: &Application) -> Result<Self> {
+        Self::on_partitions(app, 0..2).await
+    }
+
+    async fn on_partitions(app: &Application, partitions: Range<i32>) -> Result<Self> {
         let changelog = app.names().changelog;
+        let id = format!("{}-open-{}", app.id(), partitions.start);
         let producer: BaseProducer = ClientConfig::new()
             .set("bootstrap.servers", app.bootstrap())
-            .set("transactional.id", format!("{}-open", app.id()))
+            .set("transactional.id", id)
+            // Only the test may end the transaction. By default, Kafka would abort it after a minute.
+            .set("transaction.timeout.ms", "900000")
             .create()?;
         let open = move || {
             producer.init_transactions(CALL)?;
             producer.begin_transaction()?;
-            for partition in 0..2 {
+            for partition in partitions {
                 let record = BaseRecord::to(&changelog).partition(partition);
                 let (key, value) = ("ofiller-0000000".to_owned(), b"?".to_vec());
                 send(&producer, record.key(&key).payload(&value))?;
@@ -263,16 +271,36 @@ async fn tasks_go_on_while_another_store_is_restored_from_nothing() -> Result<()
         a.ready().await?;
         let before = fill(app, &a, 40).await?;
         fill_changelog(app, ROWS).await?;
-        // The restore must wait until this transaction ends. In production, that happens if an instance dies during a
-        // commit.
-        let open = Open::on_changelog(app).await?;
+        // A restore must wait until the transaction on its partition ends. In production, that happens if an instance
+        // dies during a commit.
+        let mut open = BTreeMap::from([
+            (0, Open::on_partitions(app, 0..1).await?),
+            (1, Open::on_partitions(app, 1..2).await?),
+        ]);
 
         let b = app.state_service("b", &FLAGS)?;
+        let api = a.api().await?;
+        // Instance a shows the progress of b. Look at once, because the speed falls to 0 when b has read all rows.
+        let look = async || api.cluster().await;
+        let known = until("a knows how fast b is", TIMEOUT, look, |cluster| {
+            let b = cluster.instances.iter().find(|i| i.id == "b");
+            let mut restores = b.into_iter().flat_map(|b| b.restores.values());
+            restores.any(|r| r.records_per_second > 0 && r.seconds_left.is_some())
+        })
+        .await?;
+        ensure!(known.instance == "a");
+
         let waits = "waiting for an open transaction on the changelog";
         let look = async || Ok(b.log().lines_with(waits).len());
         until("b restores", TIMEOUT, look, |lines| *lines > 0).await?;
-        let cluster = a.api().await?.cluster().await?;
-        let at_a = |id: &&String| cluster.owner_of(id) == Some("a");
+        let cluster = api.cluster().await?;
+        let of_a = |task: &&Task| task.owner.as_deref() == Some("a");
+        let kept = cluster.tasks.iter().find(of_a).context("a has no task")?;
+        // After 5 s, b tries to abort its transaction by fencing the earlier writers, which restarts a's task. That task
+        // must not have to wait for a transaction, too.
+        let needless = open.remove(&kept.partition).context("no transaction")?;
+        needless.abort().await?;
+        let at_a = |id: &&String| cluster.partition_of(id) == kept.partition;
         let standing: Vec<&String> = before.keys().filter(at_a).collect();
         ensure!(!standing.is_empty(), "{cluster:?}");
         let topics = app.topics()?;
@@ -284,19 +312,9 @@ async fn tasks_go_on_while_another_store_is_restored_from_nothing() -> Result<()
             };
             topics.report(&report(id, "waf-1", verdict, 2)).await?;
         }
-        let api = a.api().await?;
         let look = async || Ok(states(&api, standing.iter().copied()).await?);
         let changed = |now: &BTreeMap<String, State>| now.iter().all(|(id, s)| *s != before[id]);
         until("a's tasks go on", TIMEOUT, look, changed).await?;
-        // Instance a also shows the progress of b.
-        let look = async || api.cluster().await;
-        let known = until("a knows how fast b is", TIMEOUT, look, |cluster| {
-            let b = cluster.instances.iter().find(|i| i.id == "b");
-            let mut restores = b.into_iter().flat_map(|b| b.restores.values());
-            restores.any(|r| r.records_per_second > 0 && r.seconds_left.is_some())
-        })
-        .await?;
-        ensure!(known.instance == "a");
         let metrics = b.metrics().await?;
         // Check only that these metrics exist. Their values are unknown, because a fast machine may already have read
         // all committed rows.
@@ -306,7 +324,9 @@ async fn tasks_go_on_while_another_store_is_restored_from_nothing() -> Result<()
         until("b takes in tables", TIMEOUT, look, |n| *n > 0.5).await?;
         ensure!(b.log().lines_with(" restored ").is_empty());
 
-        open.abort().await?;
+        for transaction in open.into_values() {
+            transaction.abort().await?;
+        }
         b.ready().await?;
         let restored = b.metrics().await?.changelog_records_read();
         ensure!(restored >= f64::from(ROWS), "{restored} of {ROWS}");
