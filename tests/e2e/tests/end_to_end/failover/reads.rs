@@ -8,18 +8,18 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use e2e::{Api, Service, run_test};
+use e2e::{Api, Service, TIMEOUT, eventually, run_test, until};
 use parking_lot::Mutex;
 use reqwest::{Method, StatusCode};
 use serde_json::json;
 
+const INSTANCES: [&str; 3] = ["a", "b", "c"];
 const CLIENTS: usize = 12;
 /// How long an instance is suspended. That is long enough for it to lose its partitions.
 const SUSPENDED_FOR: Duration = Duration::from_secs(4);
-/// Instances may answer with status 503 for this time after a fault: a request waits up to 5 s for an owner.
-const AFTERMATH: Duration = Duration::from_secs(6);
-/// How long the clients go on after the last fault.
-const QUIET: Duration = Duration::from_secs(9);
+/// After the cluster has recovered from the last fault, the clients continue for at least this time and this many reads.
+const QUIET: Duration = Duration::from_secs(3);
+const QUIET_READS: usize = 100;
 
 /// What the test does to an instance.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -37,7 +37,9 @@ struct Target {
 
 struct World {
     targets: Vec<Target>,
-    last_fault: Mutex<Instant>,
+    /// Has the cluster recovered from the last fault? Until then, partitions move, and a request gets status 503 if it
+    /// has waited 5 s for an owner. How long a takeover takes depends on the machine; other tests check its speed.
+    has_recovered: AtomicBool,
     over: AtomicBool,
     reads: AtomicUsize,
     writes: AtomicUsize,
@@ -69,6 +71,7 @@ impl World {
     ) -> Option<e2e::api::Answer> {
         let at = &self.targets[target];
         let before = *at.fault.lock();
+        let had_recovered = self.has_recovered.load(SeqCst);
         let api = at.api.lock().clone();
         let mut answer = api.request(method.clone(), path, body.as_ref()).await;
         // A long request can begin during one fault, and end with another.
@@ -86,8 +89,7 @@ impl World {
         match answer {
             Ok(answer) if answer.status == StatusCode::SERVICE_UNAVAILABLE => {
                 self.busy.fetch_add(1, SeqCst);
-                // A restarted instance answers with status 503 until it is ready.
-                if fault.is_none() && self.last_fault.lock().elapsed() > AFTERMATH {
+                if had_recovered {
                     self.found(format!("{method} {path}: {}", answer.body));
                 }
                 None
@@ -147,7 +149,6 @@ impl World {
     async fn inflict(&self, target: usize, fault: Fault, service: &mut Service) -> Result<()> {
         let at = &self.targets[target];
         *at.fault.lock() = Some(fault);
-        *self.last_fault.lock() = Instant::now();
         match fault {
             Fault::Kill => service.kill().await?,
             Fault::Suspend => {
@@ -158,7 +159,11 @@ impl World {
             }
             Fault::Stop => {
                 let code = service.terminate().await?;
-                ensure!(code == 0, "exit code {code}");
+                // If Kafka does not respond for 10 s, the instance leaves its last commit to the next owner.
+                let is_late = service
+                    .end_of_log()
+                    .contains("the last commit did not end in time");
+                ensure!(code == 0 || (code == 1 && is_late), "exit code {code}");
             }
         }
         if fault != Fault::Suspend {
@@ -167,7 +172,21 @@ impl World {
         }
         service.ready().await?;
         *at.fault.lock() = None;
-        *self.last_fault.lock() = Instant::now();
+        Ok(())
+    }
+
+    /// Fails unless each instance runs its two partitions, and knows that the others do.
+    async fn check_recovered(&self) -> Result<()> {
+        for target in &self.targets {
+            let api = target.api.lock().clone();
+            let cluster = api.cluster().await?;
+            let is_even = INSTANCES.iter().all(|name| cluster.running_at(name) == 2);
+            ensure!(is_even && cluster.not_ready.is_none(), "{cluster:?}");
+            let list = api
+                .request(Method::GET, "/v1/objects?limit=1", None)
+                .await?;
+            ensure!(list.status == StatusCode::OK, "{}", list.body);
+        }
         Ok(())
     }
 }
@@ -180,7 +199,7 @@ async fn no_read_goes_back_and_each_error_has_a_reason() -> Result<()> {
     run_test("reads", async |app| {
         let mut services = Vec::new();
         let mut targets = Vec::new();
-        for name in ["a", "b", "c"] {
+        for name in INSTANCES {
             services.push(app.state_service(name, &[("partitions", "6")])?);
         }
         for service in &services {
@@ -192,7 +211,7 @@ async fn no_read_goes_back_and_each_error_has_a_reason() -> Result<()> {
         }
         let world = World {
             targets,
-            last_fault: Mutex::new(Instant::now()),
+            has_recovered: AtomicBool::default(),
             over: AtomicBool::default(),
             reads: AtomicUsize::default(),
             writes: AtomicUsize::default(),
@@ -212,13 +231,23 @@ async fn no_read_goes_back_and_each_error_has_a_reason() -> Result<()> {
                 world.inflict(target, fault, &mut services[target]).await?;
                 faults += 1;
             }
+            let look = async || world.check_recovered().await;
+            eventually("the cluster recovers", TIMEOUT, look).await?;
             // Now no request may fail. The pause is the length of this part. It does not wait for a condition.
+            world.has_recovered.store(true, SeqCst);
+            let enough = world.reads.load(SeqCst) + QUIET_READS;
             tokio::time::sleep(QUIET).await;
-            world.over.store(true, SeqCst);
+            let look = async || Ok(world.reads.load(SeqCst));
+            until("the clients read", TIMEOUT, look, |reads| *reads >= enough).await?;
             anyhow::Ok(faults)
         };
+        let break_and_stop = async {
+            let faults = break_things.await;
+            world.over.store(true, SeqCst);
+            faults
+        };
         let clients = (0..CLIENTS).map(|number| world.client(number));
-        let (faults, _) = tokio::join!(break_things, futures_util::future::join_all(clients));
+        let (faults, _) = tokio::join!(break_and_stop, futures_util::future::join_all(clients));
         let (faults, repeated) = (faults?, world.repeated.load(SeqCst));
         // If many reads have to be repeated, the instances drop requests that they have accepted.
         if repeated > faults {
@@ -235,7 +264,6 @@ async fn no_read_goes_back_and_each_error_has_a_reason() -> Result<()> {
             findings.len()
         );
         ensure!(findings.is_empty(), "{findings:#?}");
-        ensure!(world.reads.load(SeqCst) > 100, "hardly anything was read");
         Ok(())
     })
     .await
