@@ -11,9 +11,9 @@ use std::{
 };
 
 use axum::{
-    body::{Body, HttpBody as _},
+    body::Body,
     extract::Request,
-    http::{HeaderValue, StatusCode, header},
+    http::{HeaderValue, header},
     response::{IntoResponse as _, Response},
 };
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
@@ -47,8 +47,6 @@ const FOR_HEALTH: usize = 32;
 const MAX_HEAD_BYTES: usize = 16 << 10;
 /// Maximum size of a request's body in bytes.
 pub const LARGEST_BODY: usize = 2 << 20;
-/// A client must send the whole body of its request within this time.
-const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client must finish the TLS handshake within this time.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// After the server has begun to stop, it still accepts requests on open connections for this time.
@@ -312,35 +310,6 @@ fn too_many_connections() -> Response {
     response
 }
 
-/// Reads the whole body of a request, so that its handler need not wait for it.
-///
-/// # Errors
-/// The body is too large, or arrives too slowly.
-pub async fn read_body(request: Request) -> Result<Request, Problem> {
-    if request.body().is_end_stream() {
-        return Ok(request);
-    }
-    // Boxed, because the future is large, and most requests have no body.
-    Box::pin(read_body_within(BODY_TIMEOUT, request)).await
-}
-
-async fn read_body_within(within: Duration, request: Request) -> Result<Request, Problem> {
-    let (head, body) = request.into_parts();
-    let body = axum::body::to_bytes(body, LARGEST_BODY);
-    match tokio::time::timeout(within, body).await {
-        Ok(Ok(body)) => Ok(Request::from_parts(head, Body::from(body))),
-        Ok(Err(error)) => {
-            let why =
-                format!("the body cannot be read, or has more than {LARGEST_BODY} bytes: {error}");
-            Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, why))
-        }
-        Err(_) => {
-            let why = format!("the body did not arrive within {within:?}");
-            Err(Problem::new(StatusCode::REQUEST_TIMEOUT, why))
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io;
@@ -503,24 +472,6 @@ mod tests {
         let mut answer = String::new();
         client.read_to_string(&mut answer).await.unwrap();
         assert!(answer.starts_with("HTTP/1.1 431"), "{answer}");
-    }
-
-    #[tokio::test]
-    async fn slow_and_large_bodies_are_refused() {
-        let never = stream::pending::<Result<Bytes, io::Error>>();
-        let cases = [
-            (Body::from("small"), None),
-            (Body::from_stream(never), Some(StatusCode::REQUEST_TIMEOUT)),
-            (
-                Body::from(vec![0; LARGEST_BODY + 1]),
-                Some(StatusCode::PAYLOAD_TOO_LARGE),
-            ),
-        ];
-        for (body, expected) in cases {
-            let read = read_body_within(Duration::from_millis(50), Request::new(body)).await;
-            let refused = read.err().map(|why| why.into_response().status());
-            assert_eq!(refused, expected);
-        }
     }
 
     #[tokio::test]

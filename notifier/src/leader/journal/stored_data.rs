@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use super::{decode_all, remove_urls};
+use super::{decode_all, legacy::remove_urls};
 use crate::{
     config::Config,
     policy::{NotificationPolicy, recipient::Delivery},
