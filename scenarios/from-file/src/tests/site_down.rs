@@ -284,5 +284,5 @@ fn twins_agree() {
 
 #[test]
 fn verify_goes_on_after_idle_sites_were_adapted_to_a_shorter_freshness() {
-    twins_with_a_shorter_freshness().check(246).unwrap();
+    twins_with_a_shorter_freshness().check(111).unwrap();
 }
