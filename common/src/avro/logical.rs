@@ -4,6 +4,7 @@
 
 use std::fmt;
 
+use num_bigint::BigInt;
 use serde::de::value::Error;
 use serde_json::{Value, json};
 
@@ -15,8 +16,10 @@ use super::{
 
 /// The parts of a duration. Each takes four bytes, the lowest first.
 pub(super) const DURATION_PARTS: [&str; 3] = ["months", "days", "milliseconds"];
-/// Maximum number of digits after a decimal's point.
-const MAX_SCALE: u32 = 28;
+/// Maximum number of digits after a decimal's point, without zeros at the end.
+const MAX_SCALE: u32 = 38;
+/// Maximum size of a decimal with zeros at its end, in bytes. It is enough for 150 digits.
+const MAX_WIDE_BYTES: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Logical {
@@ -203,20 +206,47 @@ impl Decimal {
 
     /// Decodes the [`content`] of a decimal.
     pub(super) fn from_bytes(mut content: &[u8], scale: Option<u32>) -> Result<Self, Error> {
-        let decimal = match scale {
-            Some(scale) => Self {
-                unscaled: from_twos_complement(content)?,
-                scale,
-            },
-            None => Self {
-                unscaled: from_twos_complement(bytes(&mut content)?)?,
-                scale: u32::try_from(long(&mut content)?).map_err(wrong)?,
-            },
+        let (digits, scale) = match scale {
+            Some(scale) => (content, scale),
+            None => (
+                bytes(&mut content)?,
+                u32::try_from(long(&mut content)?).map_err(wrong)?,
+            ),
         };
-        if decimal.scale > MAX_SCALE {
-            return Err(too_long());
+        match from_twos_complement(digits) {
+            Ok(unscaled) if scale <= MAX_SCALE => Ok(Self { unscaled, scale }),
+            _ => Self::from_wide(digits, scale).ok_or_else(too_long),
         }
-        Ok(decimal)
+    }
+
+    /// Decodes a number that fits only without the zeros at its end, as in a column of the type `DECIMAL(65,30)`.
+    #[cold]
+    fn from_wide(digits: &[u8], mut scale: u32) -> Option<Self> {
+        if digits.len() > MAX_WIDE_BYTES {
+            return None;
+        }
+        let mut unscaled = BigInt::from_signed_bytes_be(digits);
+        if unscaled == BigInt::ZERO {
+            scale = 0;
+        }
+        while scale > 0 && &unscaled % 10 == BigInt::ZERO {
+            unscaled /= 10;
+            scale -= 1;
+        }
+        let unscaled = unscaled.try_into().ok()?;
+        (scale <= MAX_SCALE).then_some(Self { unscaled, scale })
+    }
+
+    /// The nearest double, if the number has at most 15 significant digits. Otherwise, its last bit can differ.
+    pub(super) fn to_f64(mut self) -> f64 {
+        // Below these limits, both numbers are exact as doubles, so only the division rounds.
+        let is_exact =
+            |number: Self| number.unscaled.unsigned_abs() < 1 << 53 && number.scale <= 22;
+        while !is_exact(self) && self.scale > 0 && self.unscaled % 10 == 0 {
+            self.unscaled /= 10;
+            self.scale -= 1;
+        }
+        self.unscaled as f64 / 10_i128.pow(self.scale) as f64
     }
 
     /// Appends what [`Self::read`] reads.

@@ -343,7 +343,7 @@ impl<'de> de::Deserializer<'de> for Value<'_, 'de> {
 
     fn deserialize_f64<V: Visitor<'de>>(mut self, visitor: V) -> Result<V::Value, Error> {
         match self.decimal()? {
-            Some(decimal) => visitor.visit_f64(decimal.to_string().parse().map_err(wrong)?),
+            Some(decimal) => visitor.visit_f64(decimal.to_f64()),
             None => self.deserialize_any(visitor),
         }
     }

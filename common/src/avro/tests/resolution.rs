@@ -250,7 +250,7 @@ fn decimals_get_the_scale_of_the_reader() {
         twelve,
         "12.3400 is out of range",
     );
-    assert_rejects(decimal(40), decimal(2), twelve, "too many digits");
+    assert_rejects(decimal(41), decimal(2), twelve, "too many digits");
     assert_rejects(json!("string"), decimal(2), b"\x027", "do not match");
 }
 
@@ -434,4 +434,37 @@ fn a_recursive_datum_is_visited_once() {
         assert_eq!(read, Ok(IgnoredAny));
         assert!(resolved.capacity() < 5 * datum.len() + 100);
     }
+}
+
+#[test]
+fn a_wide_decimal_is_read_if_its_value_fits() {
+    #[derive(serde::Deserialize)]
+    struct Amount {
+        f: f64,
+    }
+    let datum = |digits: &str, zeros: usize| {
+        let unscaled: num_bigint::BigInt =
+            format!("{digits}{}", "0".repeat(zeros)).parse().unwrap();
+        let mut datum = Vec::new();
+        put::text(&mut datum, &unscaled.to_signed_bytes_be());
+        datum
+    };
+    for (digits, scale, text) in [
+        ("1250", 30, "12.50"),
+        ("-10", 30, "-0.10"),
+        ("123456789012345", 30, "1234567890123.45"),
+        ("000", 60, "0.00"),
+        ("1999", 2, "19.99"),
+    ] {
+        let datum = datum(digits, scale as usize - 2);
+        assert_reads(decimal(scale), decimal(2), &datum, json!(text));
+        let writer = Schema::parse(1, &one_field(&decimal(scale))).unwrap();
+        assert_eq!(Ok(writer.read::<Amount>(&datum).unwrap().f), text.parse());
+    }
+    assert_rejects(
+        decimal(30),
+        decimal(2),
+        &datum(&"7".repeat(45), 0),
+        "too many digits",
+    );
 }
