@@ -78,7 +78,7 @@
 //! |---|---|
 //! | decide by who has voted, validate reports, or explain a verdict | [`scenario`] |
 //! | decide by majority, or by k of n | [`scenario::majority`] |
-//! | vote with numbers instead of verdicts | [`scenario::general`] |
+//! | vote with numbers instead of verdicts | [`scenario::Histogram`] |
 //! | test expiry, commands, restarts and random histories | [`testing`] |
 //! | write a service that does not vote | [`service`] |
 //! | read published states, or send commands | [`schema`] |

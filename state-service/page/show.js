@@ -94,6 +94,7 @@ const DAY = format({ day: "numeric", month: "short" });
 const YEAR = format({ day: "numeric", month: "short", year: "numeric" });
 const FULL = format({ dateStyle: "full", timeStyle: "long" });
 const NUMBER = new Intl.NumberFormat("en");
+const SMALL = new Intl.NumberFormat("en", { maximumSignificantDigits: 5 });
 
 export const number = (value) => NUMBER.format(value);
 export const perSecond = (rate) => `${number(rate)}/s`;
@@ -101,8 +102,13 @@ export const perSecond = (rate) => `${number(rate)}/s`;
 export const unit = { text: "/s", isRate: () => unit.text === "/s" };
 /** Is this kind of trouble the cause of a failed probe? Its latency is then not worth showing. @param {?string} [kind] */
 export const isCause = (kind) => Boolean(kind) && !unit.isRate();
+/** A measurement as the emails show it: `0.85`, `48,000`, `1.5e+300`. @param {number} value */
+function measured(value) {
+  if (Math.abs(value) >= 1e16) return value.toExponential();
+  return Math.abs(value) < 1000 ? SMALL.format(value) : number(Math.round(value));
+}
 /** A measurement with its unit: `8 ms`, `300/s`. */
-export const amount = (value) => `${number(value)}${/^\p{L}/u.test(unit.text) ? " " : ""}${unit.text}`;
+export const amount = (value) => `${measured(value)}${/^\p{L}/u.test(unit.text) ? " " : ""}${unit.text}`;
 export const count = (n, one, many = `${one}s`) => `${number(n)} ${n === 1 ? one : many}`;
 
 /**
@@ -233,11 +239,21 @@ export class Refused extends Error {
  */
 export const api = (path) => new URL(path, location.origin + location.pathname).href;
 
+/** Replaces the rounded rates in a value by the exact ones. @param {string} _key @param {any} value */
+function withExactRates(_key, value) {
+  if (value?.exact_rate != null) value.rate = value.exact_rate;
+  if (value?.exact_peak_rate != null) value.peak_rate = value.exact_peak_rate;
+  return value;
+}
+
+/** Parses JSON from the API. Its rates are then as the agents sent them. @param {string} text */
+export const parse = (text) => JSON.parse(text, text.includes('"exact_') ? withExactRates : undefined);
+
 /** Sends a request to the API. Returns the status and the decoded body, or throws. The API has no redirects. */
 export async function ask(path, options) {
   const answer = await fetch(api(path), { cache: "no-store", redirect: "manual", signal: AbortSignal.timeout(15_000), ...options });
   if (answer.type === "opaqueredirect") throw new Refused(401, "your login has expired: reload the page");
-  const body = await answer.json().catch(() => null);
+  const body = await answer.text().then(parse).catch(() => null);
   if (!answer.ok) throw new Refused(answer.status, body?.detail ?? `the response has status ${answer.status}`);
   if (!body) throw new Refused(502, "the response is incomplete, or not from the service: reload the page");
   return { status: answer.status, body };

@@ -1,6 +1,6 @@
 // Follows GET /v1/watch: holds a row for each object with a watched verdict, and knows whether the page is live.
 
-import { agreeing, api, clock, looks } from "./show.js";
+import { agreeing, api, clock, looks, parse } from "./show.js";
 import { chipsOf } from "./votes.js";
 
 /** Without news for this time, the page is not live. The service sends news every 2 s. */
@@ -153,7 +153,7 @@ export class Watch {
       source.addEventListener(name, (event) => {
         if (source !== this.#source) return;
         isAnswered = true;
-        act(JSON.parse(event.data));
+        act(parse(event.data));
         // Continuing from the middle of a snapshot would leave out the rest of it.
         if (!this.#seen) this.#position = event.lastEventId || this.#position;
         this.#heard();

@@ -18,7 +18,7 @@ use common::{
         recent::MAX_NAME_BYTES,
     },
 };
-use engine::{runtime::kafka::transactional::transactional, scenario::general::Scenario};
+use engine::{runtime::kafka::transactional::transactional, scenario::Scenario};
 
 use crate::{
     agents::{keys, list::AgentRules},
@@ -248,7 +248,7 @@ impl<S: Scenario> Config<S> {
 impl<S: Scenario> Validate for Config<S> {
     fn validate(&self) -> Vec<String> {
         let mut errors = self.common.mistakes();
-        errors.extend(S::check(&self.rules.scenario));
+        errors.extend(self.rules.mistakes());
         errors.extend(self.read_mappings().err().unwrap_or_default());
         errors.extend(self.signing_keys.as_deref().and_then(keys::check));
         if self.signing_keys.is_some() && self.common.access.access_file.is_none() {

@@ -67,6 +67,13 @@ impl Put for i64 {
     }
 }
 
+impl Put for f64 {
+    #[inline]
+    fn put(&self, out: &mut Vec<u8>) {
+        out.extend(self.to_le_bytes());
+    }
+}
+
 impl Put for bool {
     fn put(&self, out: &mut Vec<u8>) {
         out.push(u8::from(*self));

@@ -9,7 +9,7 @@ use crate::{
         wire::{self, SchemaRef, WireError},
     },
     kafka::{native, tick},
-    schema::{ObjectState, STATE},
+    schema::legacy::stored_forms,
 };
 use rdkafka::{Message, message::BorrowedMessage};
 use serde::de::DeserializeOwned;
@@ -121,9 +121,8 @@ pub const REASONS: [&str; 5] = [
 pub struct ValueDecoder<T> {
     decoder: Decoder<T>,
     registry: Registry,
-    /// The schema that is tried if the registry has none, or that of another record, for the id of a value.
-    own: Option<Schema>,
-    reads_states: bool,
+    /// The schemas that are tried if the registry has none, or that of another record, for the id of a value.
+    own: Vec<Schema>,
 }
 
 impl<T: DeserializeOwned> ValueDecoder<T> {
@@ -135,8 +134,7 @@ impl<T: DeserializeOwned> ValueDecoder<T> {
         Ok(Self {
             decoder: Decoder::new(schema)?,
             registry,
-            own: None,
-            reads_states: schema == STATE,
+            own: Vec::new(),
         })
     }
 
@@ -146,7 +144,7 @@ impl<T: DeserializeOwned> ValueDecoder<T> {
     /// The schema is invalid, which is a bug.
     pub fn with_fallback(schema: &str, registry: Registry) -> anyhow::Result<Self> {
         Ok(Self {
-            own: Some(Schema::parse(0, schema)?),
+            own: stored_forms(schema)?,
             ..Self::new(schema, registry)?
         })
     }
@@ -167,8 +165,8 @@ impl<T: DeserializeOwned> ValueDecoder<T> {
         let read = self.by_registry(id, datum).await;
         // A registry that has lost its schemas does not know the id, or has given it to another schema. Other bytes are
         // hardly ever a complete datum of our own schema.
-        if let (Err(DecodeError::Undecodable(_, why)), Some(own)) = (&read, &self.own)
-            && let Some(value) = self.by_own_schema(own, datum)
+        if let Err(DecodeError::Undecodable(_, why)) = &read
+            && let Some(value) = self.by_own_schema(datum)
         {
             static WARNING: Once = Once::new();
             WARNING.call_once(|| {
@@ -183,12 +181,9 @@ impl<T: DeserializeOwned> ValueDecoder<T> {
         read
     }
 
-    fn by_own_schema(&self, own: &Schema, datum: &[u8]) -> Option<T> {
-        let decode = |datum: &[u8]| self.decoder.decode(own, datum).ok();
-        if self.reads_states {
-            return ObjectState::completions(datum).find_map(|datum| decode(&datum));
-        }
-        decode(datum)
+    fn by_own_schema(&self, datum: &[u8]) -> Option<T> {
+        let mut forms = self.own.iter();
+        forms.find_map(|own| self.decoder.decode(own, datum).ok())
     }
 
     async fn by_registry(&self, id: u32, datum: &[u8]) -> Result<T, DecodeError> {
@@ -212,7 +207,7 @@ mod tests {
     use super::*;
     use crate::{
         avro::Encoder,
-        schema::{CLEAR_OVERRIDE, ClearOverride, SET_STATE},
+        schema::{CLEAR_OVERRIDE, ClearOverride, Evidence, ObjectState, SET_STATE, STATE},
     };
 
     fn command() -> ClearOverride {
@@ -261,11 +256,27 @@ mod tests {
             let encoder = Encoder::new(Schema::parse(id, STATE).unwrap().into());
             let value = encoder.encode(&state).unwrap();
             assert_eq!(reader.read(&value).await.as_ref(), Ok(&state));
-            // A state may end before its last fields.
-            let old = &value[..value.len() + 1 - ObjectState::completions(&[]).count()];
+            // A state may end before its last two fields.
+            let old = &value[..value.len() - 2];
             assert_eq!(reader.read(old).await.as_ref(), Ok(&state));
             let cut = reader.read(&old[..old.len() - 1]).await;
             assert!(matches!(cut, Err(DecodeError::Undecodable(..))), "{cut:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn evidence_is_read_without_a_registry_with_and_without_an_exact_rate() {
+        let mut state: ObjectState = serde_json::from_value(serde_json::json!({
+            "object_id": "shop", "scenario": "site-attack", "verdict": "CLEAR", "basis": "VOTES", "cause": "VOTE",
+            "since_ms": 1, "version": 1, "votes": [], "why": "a text after the evidence",
+        }))
+        .unwrap();
+        let reader = ValueDecoder::<ObjectState>::with_fallback(STATE, reader().registry).unwrap();
+        for (form, rate) in stored_forms(STATE).unwrap().into_iter().zip([0.85, 900.0]) {
+            state.evidence = Some(Evidence::new(None, Some(rate)));
+            let mut value = Encoder::new(form.into()).encode(&state).unwrap();
+            value[4] = 2;
+            assert_eq!(reader.read(&value).await.as_ref(), Ok(&state));
         }
     }
 

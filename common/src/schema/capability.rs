@@ -33,6 +33,8 @@ capabilities! {
     SignedCommands = 14,
     /// Ids in which the query of a URL is replaced by a hash.
     HiddenQueries = 14,
+    /// Rows with votes and peaks that are real numbers.
+    RealNumbers = 15,
 }
 
 impl Capability {

@@ -180,7 +180,7 @@ impl Put for Fields {
                 }
                 FieldValue::Number(number) => {
                     put::long(out, 2);
-                    out.extend(number.to_le_bytes());
+                    number.put(out);
                 }
                 FieldValue::Boolean(value) => {
                     put::long(out, 3);

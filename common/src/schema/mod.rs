@@ -26,7 +26,11 @@ mod capability;
 mod check;
 mod commands;
 mod fields;
+#[doc(hidden)]
+pub mod legacy;
 mod mutes;
+#[doc(hidden)]
+pub mod number;
 mod site_attack;
 mod state;
 
@@ -122,14 +126,27 @@ pub trait Verdict: Copy + Eq + std::fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// A value that an agent can vote for: a [`Verdict`], or a number from 0 to 255, such as a severity.
-pub trait VoteValue: Copy + Eq + std::fmt::Debug + Send + Sync + 'static {
-    /// The number under which stores keep the value.
+/// A value that an agent can vote for: a [`Verdict`], or a number as `f64`.
+pub trait VoteValue: Copy + PartialEq + std::fmt::Debug + Send + Sync + 'static {
+    /// The index under which stores keep the value. A number that no index stands for is stored besides it.
     fn to_index(self) -> u8;
 
-    /// The value with this number, if it exists.
+    /// The value with this index, if it exists.
     #[must_use]
     fn from_index(index: u8) -> Option<Self>;
+
+    /// The value as a number; `None` for a verdict.
+    #[inline(always)]
+    fn number(self) -> Option<f64> {
+        None
+    }
+
+    /// The value that is this number; `None` if values are verdicts.
+    #[must_use]
+    #[inline(always)]
+    fn from_number(_number: f64) -> Option<Self> {
+        None
+    }
 
     /// The text that stands for this value in published states and in the API.
     fn label(self) -> Cow<'static, str>;
@@ -159,21 +176,34 @@ impl<V: Verdict> VoteValue for V {
     }
 }
 
-impl VoteValue for u8 {
+impl VoteValue for f64 {
+    #[allow(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "the cast rounds down, and stays from 0 to 255"
+    )]
     fn to_index(self) -> u8 {
-        self
+        self as u8
     }
 
     fn from_index(index: u8) -> Option<Self> {
-        Some(index)
+        Some(index.into())
+    }
+
+    fn number(self) -> Option<f64> {
+        Some(self)
+    }
+
+    fn from_number(number: f64) -> Option<Self> {
+        Some(number)
     }
 
     fn label(self) -> Cow<'static, str> {
-        self.to_string().into()
+        number::label(self).into()
     }
 
     fn is_normal(self) -> bool {
-        self == 0
+        self == 0.0
     }
 }
 
@@ -267,12 +297,38 @@ pub enum Severity {
 }
 
 /// What the agents measured since the object's verdict was last normal.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Evidence {
     /// The kind of trouble in the agents' words, such as `http-flood`.
     pub kind: Option<String>,
-    /// The highest rate that an agent measured; for site-attack, in requests per second.
+    /// The highest rate that an agent measured, rounded to a whole number.
     pub peak_rate: Option<i64>,
+    /// That rate as the agent sent it, if it is not a whole number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exact_peak_rate: Option<f64>,
+}
+
+/// A rate is never NaN.
+impl Eq for Evidence {}
+
+impl Evidence {
+    /// Evidence of this kind, with this highest rate.
+    #[must_use]
+    pub fn new(kind: Option<String>, rate: Option<f64>) -> Self {
+        let (peak_rate, exact_peak_rate) = number::split_rate(rate);
+        Self {
+            kind,
+            peak_rate,
+            exact_peak_rate,
+        }
+    }
+
+    /// The highest rate, as the agent sent it.
+    #[must_use]
+    #[inline]
+    pub fn measured(&self) -> Option<f64> {
+        number::join_rate(self.peak_rate, self.exact_peak_rate)
+    }
 }
 
 /// Says that an operator takes care of the object. It ends when the object's incident is over or becomes more serious.
@@ -303,7 +359,7 @@ pub struct Silence {
 }
 
 put::enums!(Basis, Cause, Severity);
-put::record!(Evidence: kind, peak_rate);
+put::record!(Evidence: kind, peak_rate, exact_peak_rate);
 put::record!(Acknowledgement: operator, note, set_at_ms, expires_at_ms);
 put::record!(Silence: operator, note, set_at_ms, expires_at_ms);
 put::record!(Override: verdict, operator, note, set_at_ms, expires_at_ms);

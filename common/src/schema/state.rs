@@ -65,13 +65,3 @@ pub struct ObjectState {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fields: Option<Fields>,
 }
-
-impl ObjectState {
-    /// For a datum whose schema is unknown: the datum itself, and then with a null for each field that it may lack at its end.
-    #[doc(hidden)]
-    pub fn completions(datum: &[u8]) -> impl Iterator<Item = Vec<u8>> {
-        // A datum may end after `unit`.
-        const LATER_FIELDS: usize = 2;
-        (0..=LATER_FIELDS).map(move |nulls| [datum, &vec![0; nulls]].concat())
-    }
-}

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::TestDriver;
-use crate::voting::scenario::general::Scenario;
+use crate::voting::scenario::Scenario;
 
 /// Number of histories in a comparison.
 const HISTORIES: u64 = 50;

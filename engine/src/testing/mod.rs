@@ -85,7 +85,7 @@ use crate::{
     voting::{
         object::StoredObject,
         processor::{Codecs, ScenarioProcessor, routine::Routine, view},
-        scenario::general::Scenario,
+        scenario::{Scenario, checked_opinion},
     },
 };
 
@@ -131,6 +131,22 @@ impl<S: Scenario> TestDriver<S> {
     /// Panics if the scenario's schema is invalid.
     #[must_use]
     pub fn new(scenario: S, now_ms: i64) -> Self {
+        Self::with_weights(scenario, BTreeMap::new(), now_ms)
+    }
+
+    /// Creates the scenario as the service does with these flags, such as `--quorum=3`, and a driver for it. Unlike
+    /// [`Self::new`] with [`rules()`], this also applies `--weight` for the scenario.
+    ///
+    /// # Panics
+    /// Panics if the service would refuse the flags, or if the scenario's schema is invalid.
+    #[must_use]
+    #[track_caller]
+    pub fn with_flags(flags: &[&str], now_ms: i64) -> Self {
+        let (rules, shared) = rules::parse::<S>(flags);
+        Self::with_weights(S::new(rules), shared.weights(), now_ms)
+    }
+
+    fn with_weights(scenario: S, weights: BTreeMap<String, u32>, now_ms: i64) -> Self {
         let registry = Registry::offline();
         let schema = |id, text| registry.remember(id, text).expect("a record schema");
         schema(REPORT, S::report_schema());
@@ -148,8 +164,10 @@ impl<S: Scenario> TestDriver<S> {
             .expect("a record schema");
         let codecs = Arc::new(codecs.with_registry(registry.clone()).with_archive(events));
         let scenario = Arc::new(scenario);
-        let create =
-            move || ScenarioProcessor::new(Arc::clone(&scenario), Arc::clone(&codecs), MAX_SKEW_MS);
+        let create = move || {
+            ScenarioProcessor::new(Arc::clone(&scenario), Arc::clone(&codecs), MAX_SKEW_MS)
+                .with_weights(weights.clone())
+        };
         Self::with_registry(registry, create, now_ms, describe)
     }
 
@@ -162,7 +180,7 @@ impl<S: Scenario> TestDriver<S> {
         let processor = self.processor();
         let read = processor.codecs.read(&writer, datum, &mut scratch);
         let read = read.expect("a report");
-        let vote = processor.scenario.opinion(&read).expect("a valid report");
+        let vote = checked_opinion(&*processor.scenario, &read).expect("a valid report");
         let (object_id, agent_id) = (vote.object_id.to_owned(), vote.agent_id.to_owned());
         (object_id, agent_id, vote.observed_at_ms, vote.sequence)
     }

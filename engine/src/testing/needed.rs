@@ -1,10 +1,7 @@
 //! Compares the number of agents that the watchdog takes for necessary with real votes.
 
-use super::{TestDriver, rules};
-use crate::voting::{
-    processor::view::agents_for_alarm,
-    scenario::{general::Scenario, majority::weights_in},
-};
+use super::{TestDriver, rules::parse};
+use crate::voting::{processor::view::agents_for_alarm, scenario::Scenario};
 
 /// Checks that `expected` agents raise an alarm under the rules in `flags`, and that the watchdog knows that number. The agents
 /// `a`, `b`, … send `report(agent_id, now_ms)` about `object_id` in turn, until it has one of the verdicts in `alarms`.
@@ -20,9 +17,8 @@ pub fn assert_agents_for_alarm<S: Scenario>(
 ) {
     const NOW_MS: i64 = 1_700_000_000_000;
     let agents: Vec<String> = ('a'..='z').map(String::from).collect();
-    let scenario = || S::new(rules::<S>(flags));
 
-    let mut driver = TestDriver::new(scenario(), NOW_MS);
+    let mut driver = TestDriver::<S>::with_flags(flags, NOW_MS);
     let last = agents.iter().position(|agent_id| {
         driver.report(object_id, &report(agent_id, NOW_MS));
         let state = driver.state(object_id);
@@ -30,11 +26,12 @@ pub fn assert_agents_for_alarm<S: Scenario>(
     });
     assert_eq!(last.map(|at| at + 1), Some(expected), "votes, {flags:?}");
 
-    let configured = weights_in(flags.iter().map(|flag| flag.trim_start_matches('-')));
+    let (rules, shared) = parse::<S>(flags);
+    let configured = shared.weights();
     let weights: Vec<u32> = agents
         .iter()
         .map(|agent_id| configured.get(agent_id).copied().unwrap_or(1))
         .collect();
-    let needed = agents_for_alarm(&scenario(), &weights, NOW_MS);
+    let needed = agents_for_alarm(&S::new(rules), &weights, NOW_MS);
     assert_eq!(needed, Some(expected), "watchdog, {flags:?}");
 }

@@ -4,11 +4,7 @@
 use std::{borrow::Cow, cell::Cell, time::Duration};
 
 use crate::{
-    scenario::{
-        Decision, Opinion,
-        general::{Case, Scenario},
-        majority,
-    },
+    scenario::{AnyTally, Case, Decision, Opinion, Scenario, majority},
     schema::VoteValue,
     serde::{Deserialize, Serialize},
     testing::TestDriver,
@@ -56,6 +52,24 @@ impl VoteValue for Angle {
     }
 }
 
+struct NoTally;
+
+impl AnyTally<Door> for NoTally {
+    type Vote = Angle;
+
+    fn empty() -> Self {
+        Self
+    }
+
+    fn count(&mut self, _: Angle, _: u32) {}
+
+    fn uncount(&mut self, _: Angle, _: u32) {}
+
+    fn allocated_bytes(&self) -> usize {
+        0
+    }
+}
+
 /// A door counts as open for ten minutes after the first report.
 struct Doors(majority::Rules);
 
@@ -65,18 +79,17 @@ impl Scenario for Doors {
         {"name": "object_id", "type": "string"}, {"name": "observed_at_ms", "type": "long"}]}"#;
     type Report = Report;
     type Read<'r> = Report;
-    type Vote = Angle;
     type Verdict = Door;
-    type Tally = ();
+    type Tally = NoTally;
     type Rules = majority::Rules;
 
     fn new(rules: majority::Rules) -> Self {
         Self(rules)
     }
 
-    fn opinion<'r>(&self, report: &'r Report) -> Result<Opinion<'r, Angle>, String> {
+    fn opinion<'r>(&self, report: &'r Report) -> Opinion<'r, Angle> {
         let at_ms = report.observed_at_ms;
-        Ok(Opinion::new(&report.object_id, "sensor", Angle(1), at_ms))
+        Opinion::new(&report.object_id, "sensor", Angle(1), at_ms)
     }
 
     fn freshness_ms(&self) -> i64 {
@@ -87,7 +100,7 @@ impl Scenario for Doors {
         Some(MINUTE / 2)
     }
 
-    fn decide(&self, case: &Case<'_, Self>) -> Decision<Door> {
+    fn decide_case(&self, case: &Case<'_, Self>) -> Decision<Door> {
         let since_ms = case
             .previous
             .map_or(case.now_ms, |previous| previous.since_ms);

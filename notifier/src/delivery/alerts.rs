@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use common::schema::{Evidence, number};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
@@ -97,13 +98,13 @@ fn describe(
         (Some(agree), all) => format!("{agree} of {all}"),
     };
     let evidence = item.evidence.as_ref();
-    let rate = evidence.and_then(|evidence| evidence.peak_rate);
+    let rate = evidence.and_then(Evidence::measured);
     let mut annotations = BTreeMap::from([
         ("summary", Some(format!("{object_id} is {}", alert.verdict))),
         ("verdict", Some(state.verdict.clone())),
         ("agents", Some(agents)),
         ("kind", evidence.and_then(|evidence| evidence.kind.clone())),
-        ("peak_rate", rate.map(|rate| rate.to_string())),
+        ("peak_rate", rate.map(number::label)),
         ("runbook_url", item.runbook.clone()),
         ("contact", item.contact.clone()),
     ]);

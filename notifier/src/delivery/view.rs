@@ -1,9 +1,10 @@
 //! The variables of the templates.
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
+use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 
 use common::schema::{
     Basis, Evidence, ObjectState, PER_SECOND, Severity,
+    number::{label, readable},
     urls::{has_query, hide_queries},
     with_unit,
 };
@@ -290,7 +291,12 @@ fn groups(
         }
     }
     let groups = found.into_iter().map(|(mut group, mut items, others)| {
-        items.sort_by_key(|item| Reverse((rate(&item.present), rate(&item.evidence))));
+        let strength = |item: &NoticeItem| (rate(&item.present), rate(&item.evidence));
+        items.sort_by(|a, b| {
+            strength(b)
+                .partial_cmp(&strength(a))
+                .unwrap_or(Ordering::Equal)
+        });
         group.objects = items.iter().map(|item| describe(item)).collect();
         (group.count, group.more) = (items.len() + others.len(), others.len());
         let names = group.objects.iter().map(|object| &object.name);
@@ -307,10 +313,10 @@ fn groups(
 fn totals(items: &[&NoticeItem], has_more: bool, clock: &ZonedClock) -> Vec<String> {
     let is_now = items.iter().any(|item| item.present.is_some());
     let measured = (items.iter()).flat_map(|i| if is_now { &i.present } else { &i.evidence });
-    let rates = measured.clone().filter_map(|evidence| evidence.peak_rate);
+    let rates = measured.clone().filter_map(Evidence::measured);
     // Only rates can be added up, and latencies cannot.
     let rates = rates.filter(|_| items[0].state.unit.is_none());
-    let sum = rates.reduce(i64::saturating_add).map(|sum| {
+    let sum = rates.reduce(|sum, rate| sum + rate).map(|sum| {
         let more = if has_more { "more than " } else { "" };
         let when = if is_now { "now" } else { "at their peaks" };
         format!("{more}{}/s in all, {when}", thousands(sum))
@@ -329,8 +335,8 @@ fn totals(items: &[&NoticeItem], has_more: bool, clock: &ZonedClock) -> Vec<Stri
     totals.filter(|total| !total.is_empty()).collect()
 }
 
-fn rate(evidence: &Option<Evidence>) -> Option<i64> {
-    evidence.as_ref()?.peak_rate
+fn rate(evidence: &Option<Evidence>) -> Option<f64> {
+    evidence.as_ref()?.measured()
 }
 
 /// The runbooks and contacts of the routes, each with its objects. Objects whose incident is over are left out.
@@ -552,12 +558,12 @@ pub(super) fn sentences(item: &NoticeItem, clock: &ZonedClock) -> Vec<String> {
 }
 
 /// Shows the evidence as in `http-flood 48,000/s`.
-fn evidence(evidence: &Evidence, amount: impl Fn(i64) -> String) -> Option<String> {
+fn evidence(evidence: &Evidence, amount: impl Fn(f64) -> String) -> Option<String> {
     let kind = evidence
         .kind
         .as_deref()
         .map(|kind| one_line(&hide_queries(kind)));
-    let rate = evidence.peak_rate.map(amount);
+    let rate = evidence.measured().map(amount);
     let parts = [kind, rate].into_iter().flatten().join(" ");
     (!parts.is_empty()).then_some(parts)
 }
@@ -582,11 +588,15 @@ fn words(verdict: &str) -> String {
     one_line(verdict).replace('_', " ")
 }
 
-/// `48000` as `48,000`.
-fn thousands(number: i64) -> String {
-    let digits = number.unsigned_abs().to_string();
+/// A measurement as people write it: `48,000` or `0.85`.
+fn thousands(number: f64) -> String {
+    let number = readable(number);
+    if !(1e3..1e16).contains(&number.abs()) {
+        return label(number);
+    }
+    let digits = number.abs().to_string();
     let groups = digits.as_bytes().rchunks(3).rev();
-    let sign = if number < 0 { "-" } else { "" };
+    let sign = if number < 0.0 { "-" } else { "" };
     format!("{sign}{}", groups.map(String::from_utf8_lossy).join(","))
 }
 

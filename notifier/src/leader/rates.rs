@@ -6,7 +6,10 @@ use std::{
 };
 
 use anyhow::Result;
-use common::{http::access::Access, schema::Evidence};
+use common::{
+    http::access::Access,
+    schema::{Evidence, number::join_rate},
+};
 use serde::Deserialize;
 use tokio::{runtime::Handle, time::timeout};
 
@@ -35,6 +38,8 @@ struct AlarmRate {
     rate: Option<i64>,
     kind: Option<String>,
     peak_rate: Option<i64>,
+    exact_rate: Option<f64>,
+    exact_peak_rate: Option<f64>,
 }
 
 /// The present rates, as far as the state service tells them.
@@ -78,8 +83,10 @@ impl<'a> LiveRates<'a> {
         }
         for item in open {
             if let Some(alarm) = self.alarms.get(&item.state.object_id) {
-                item.present = alarm.rate.and(evidence_of(alarm.rate, alarm.kind.clone()));
-                item.evidence = worst(evidence_of(alarm.peak_rate, None), item.evidence.as_ref());
+                let rate = join_rate(alarm.rate, alarm.exact_rate);
+                let peak_rate = join_rate(alarm.peak_rate, alarm.exact_peak_rate);
+                item.present = rate.and(evidence_of(rate, alarm.kind.clone()));
+                item.evidence = worst(evidence_of(peak_rate, None), item.evidence.as_ref());
             }
         }
     }
@@ -101,8 +108,8 @@ impl<'a> LiveRates<'a> {
     }
 }
 
-fn evidence_of(peak_rate: Option<i64>, kind: Option<String>) -> Option<Evidence> {
-    worst(None, Some(&Evidence { kind, peak_rate }))
+fn evidence_of(rate: Option<f64>, kind: Option<String>) -> Option<Evidence> {
+    worst(None, Some(&Evidence::new(kind, rate)))
 }
 
 #[cfg(test)]

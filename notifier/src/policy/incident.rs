@@ -138,10 +138,9 @@ impl TrackedIncident {
         } else {
             own
         };
-        if let Some(peak) = self.state.incident.as_ref().and_then(|i| i.peak.clone()) {
-            let kind = peak.kind;
-            let peak_rate = peak.rate;
-            self.evidence = worst(self.evidence.take(), Some(&Evidence { kind, peak_rate }));
+        if let Some(peak) = self.state.incident.as_ref().and_then(|i| i.peak.as_ref()) {
+            let peak = Evidence::new(peak.kind.clone(), peak.measured());
+            self.evidence = worst(self.evidence.take(), Some(&peak));
         }
         shorten(&mut self.state);
     }
@@ -304,12 +303,14 @@ fn verdict_since_ms(state: &ObjectState, now_ms: i64) -> i64 {
 /// The evidence with the higher rate. If it has no kind, it gets that of the other evidence.
 pub(crate) fn worst(old: Option<Evidence>, new: Option<&Evidence>) -> Option<Evidence> {
     let mut both: Vec<Evidence> = new.cloned().into_iter().chain(old).collect();
-    both.sort_by_key(|evidence| std::cmp::Reverse(evidence.peak_rate));
+    if let [new, old] = &both[..]
+        && old.measured() > new.measured()
+    {
+        both.reverse();
+    }
     let kind = both.iter().find_map(|evidence| evidence.kind.as_deref());
-    Some(Evidence {
-        kind: kind.map(|kind| shortened(kind).to_owned()),
-        peak_rate: both.first()?.peak_rate,
-    })
+    let kind = kind.map(|kind| shortened(kind).to_owned());
+    Some(Evidence::new(kind, both.first()?.measured()))
 }
 
 /// Cuts everything that agents and operators can make long, so that each row of the journal fits into a Kafka record.

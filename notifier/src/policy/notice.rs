@@ -483,10 +483,7 @@ impl NoticeItem {
         let kind = present.kind.as_deref().map(shortened);
         if kind.is_some() && kind != self.evidence.as_ref().and_then(|one| one.kind.as_deref()) {
             // The measurement belongs to the other kind.
-            self.evidence = Some(Evidence {
-                kind: kind.map(str::to_owned),
-                peak_rate: None,
-            });
+            self.evidence = Some(Evidence::new(kind.map(str::to_owned), None));
         }
     }
 

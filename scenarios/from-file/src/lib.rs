@@ -5,10 +5,12 @@
 
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
-use engine::scenario::general::{
-    Case, Decision, Histogram, Measurement, Opinion, Scenario, Tally, VoteValue as _,
+use engine::scenario::{
+    AnyTally, Case, Decision, Histogram, Measurement, Opinion, Scenario, Tally as _,
+    VoteValue as _,
     majority::{self, Count, KOfN},
 };
+use engine::schema::number::without_noise;
 
 mod addresses;
 mod file;
@@ -97,36 +99,42 @@ pub enum Counted {
     Numbers(Histogram),
 }
 
-impl Default for Counted {
-    fn default() -> Self {
+impl AnyTally<Level> for Counted {
+    type Vote = Vote;
+
+    fn empty() -> Self {
         match shape().step {
             None => Self::Verdicts(Count::default()),
-            Some(_) => Self::Numbers(Histogram::default()),
+            Some(_) => Self::Numbers(Histogram::new()),
+        }
+    }
+
+    fn count(&mut self, vote: Vote, weight: u32) {
+        match self {
+            Self::Verdicts(count) => count.add(Level(vote.to_index()), weight),
+            Self::Numbers(histogram) => histogram.add(counted(vote), weight),
+        }
+    }
+
+    fn uncount(&mut self, vote: Vote, weight: u32) {
+        match self {
+            Self::Verdicts(count) => count.subtract(Level(vote.to_index()), weight),
+            Self::Numbers(histogram) => histogram.subtract(counted(vote), weight),
+        }
+    }
+
+    fn allocated_bytes(&self) -> usize {
+        match self {
+            Self::Verdicts(count) => count.heap_bytes(),
+            Self::Numbers(histogram) => AnyTally::<Level>::allocated_bytes(histogram),
         }
     }
 }
 
-impl Tally<Vote> for Counted {
-    fn add(&mut self, vote: Vote, weight: u32) {
-        match self {
-            Self::Verdicts(count) => count.add(Level(vote.0), weight),
-            Self::Numbers(histogram) => histogram.add(vote.0, weight),
-        }
-    }
-
-    fn subtract(&mut self, vote: Vote, weight: u32) {
-        match self {
-            Self::Verdicts(count) => count.subtract(Level(vote.0), weight),
-            Self::Numbers(histogram) => histogram.subtract(vote.0, weight),
-        }
-    }
-
-    fn heap_bytes(&self) -> usize {
-        match self {
-            Self::Verdicts(count) => count.heap_bytes(),
-            Self::Numbers(histogram) => histogram.heap_bytes(),
-        }
-    }
+/// What the number of a vote counts for.
+fn counted(vote: Vote) -> f64 {
+    let number = vote.number().unwrap_or_default();
+    shape().step.map_or(number, |step| step.counted(number))
 }
 
 impl Scenario for FromFile {
@@ -135,7 +143,6 @@ impl Scenario for FromFile {
     const REPORT_SCHEMA: &'static str = "";
     type Report = Report;
     type Read<'r> = Read<'r>;
-    type Vote = Vote;
     type Verdict = Level;
     type Tally = Counted;
     type Rules = Rules;
@@ -155,10 +162,6 @@ impl Scenario for FromFile {
     fn vote_field() -> Option<&'static str> {
         let place = shape().roles.iter().position(|role| *role == Role::Value)?;
         Some(shape().field_names[place])
-    }
-
-    fn sent_number(&self, report: &Read<'_>) -> Option<f64> {
-        report.measured
     }
 
     fn new(rules: Rules) -> Self {
@@ -218,9 +221,10 @@ impl Scenario for FromFile {
         ))
     }
 
-    fn trouble_from(&self) -> Option<u16> {
+    fn trouble_from(&self) -> Option<f64> {
+        // Votes know the threshold of the process. Only a replay can have another one.
         let own = self.file.shape.trouble_from;
-        (own != shape().trouble_from).then(|| own.map_or(u16::MAX, u16::from))
+        (own != shape().trouble_from).then(|| own.unwrap_or(f64::INFINITY))
     }
 
     fn canonical(object_id: &str) -> Cow<'_, str> {
@@ -240,13 +244,18 @@ impl Scenario for FromFile {
     }
 
     #[inline]
-    fn opinion<'r>(&self, report: &'r Read<'_>) -> Result<Opinion<'r, Vote>, String> {
-        self.check_object(report.object_id)?;
-        let vote = match &self.thresholds {
-            None => Vote(report.verdict.to_index()),
-            Some(thresholds) => thresholds
-                .vote(report.measured)
-                .ok_or("the measurement must be a number from 0 on")?,
+    fn validate(&self, report: &Read<'_>) -> Result<(), String> {
+        if self.thresholds.is_none() || report.measured.is_some_and(|number| number >= 0.0) {
+            return Ok(());
+        }
+        Err("the measurement must be a number from 0 on".to_owned())
+    }
+
+    #[inline]
+    fn opinion<'r>(&self, report: &'r Read<'_>) -> Opinion<'r, Vote> {
+        let vote = match self.thresholds {
+            None => Vote::Verdict(report.verdict),
+            Some(_) => Vote::Number(report.measured.unwrap_or_default()),
         };
         let opinion = self.votes.vote(
             report.object_id,
@@ -254,7 +263,7 @@ impl Scenario for FromFile {
             vote,
             report.observed_at_ms,
         );
-        Ok(opinion.with_sequence(report.sequence))
+        opinion.with_sequence(report.sequence)
     }
 
     fn measurement<'r>(&self, report: &'r Read<'_>) -> Measurement<'r> {
@@ -267,17 +276,16 @@ impl Scenario for FromFile {
 
     #[inline]
     fn total(&self, case: &Case<'_, Self>) -> Option<f64> {
-        match case.tally {
-            Counted::Numbers(numbers) => Some(self.sum()?.value(numbers)),
-            Counted::Verdicts(_) => None,
-        }
+        // This is what the agents have sent, without caps, steps and weights.
+        let sent = || case.votes().filter_map(|vote| vote.value.number());
+        self.sum().map(|_| without_noise(sent().sum()))
     }
 
     fn freshness_ms(&self) -> i64 {
         self.votes.freshness_ms()
     }
 
-    fn decide(&self, case: &Case<'_, Self>) -> Decision<Level> {
+    fn decide_case(&self, case: &Case<'_, Self>) -> Decision<Level> {
         match (case.tally, &self.thresholds) {
             (Counted::Verdicts(count), _) => self.votes.decide(count),
             (Counted::Numbers(numbers), Some(thresholds))

@@ -4,11 +4,11 @@
 
 use std::{borrow::Cow, sync::OnceLock};
 
-use engine::schema::{Severity, Verdict, VoteValue};
+use engine::schema::{Severity, Verdict, VoteValue, number};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::thresholds::rounded;
+use crate::thresholds::Step;
 
 #[cfg(not(test))]
 #[inline]
@@ -71,10 +71,10 @@ pub(crate) struct Shape {
     /// An IPv6 address is one object with all others that have this many bits in common.
     pub(crate) ipv6_prefix: u8,
     pub(crate) unit: String,
-    /// The size of a step of a vote; `None` if agents vote for verdicts.
-    pub(crate) step: Option<f64>,
+    /// `None` if agents vote for verdicts.
+    pub(crate) step: Option<Step>,
     /// The smallest vote that reports trouble, if agents report numbers and a verdict is an alarm.
-    pub(crate) trouble_from: Option<u8>,
+    pub(crate) trouble_from: Option<f64>,
     pub(crate) levels: Vec<Level>,
     /// For each verdict. The texts are static, because serde needs that.
     pub(crate) verdict_names: Vec<&'static str>,
@@ -161,34 +161,62 @@ impl Verdict for Level {
     }
 }
 
-/// What an agent votes for: a verdict, or a number of steps.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Vote(pub(crate) u8);
+/// What an agent votes for.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Vote {
+    /// A verdict.
+    Verdict(Level),
+    /// A measurement, as the agent has sent it.
+    Number(f64),
+}
 
 impl VoteValue for Vote {
     #[inline]
     fn to_index(self) -> u8 {
-        self.0
+        match self {
+            Self::Verdict(level) => level.0,
+            Self::Number(number) => shape().step.map_or(0, |step| step.index_of(number)),
+        }
     }
 
     #[inline]
     fn from_index(index: u8) -> Option<Self> {
         let shape = shape();
-        (shape.step.is_some() || usize::from(index) < shape.levels.len()).then_some(Self(index))
+        match shape.step {
+            Some(step) => Some(Self::Number(step.times(index.into()))),
+            None => shape
+                .levels
+                .get(usize::from(index))
+                .copied()
+                .map(Self::Verdict),
+        }
+    }
+
+    #[inline]
+    fn number(self) -> Option<f64> {
+        match self {
+            Self::Verdict(_) => None,
+            Self::Number(number) => Some(number),
+        }
+    }
+
+    #[inline]
+    fn from_number(number: f64) -> Option<Self> {
+        shape().step.map(|_| Self::Number(number))
     }
 
     fn label(self) -> Cow<'static, str> {
-        match shape().step {
-            Some(step) => rounded(f64::from(self.0) * step).to_string().into(),
-            None => Level(self.0).name().into(),
+        match self {
+            Self::Verdict(level) => level.name().into(),
+            Self::Number(number) => number::label(number).into(),
         }
     }
 
     #[inline]
     fn is_normal(self) -> bool {
-        match shape().step {
-            Some(_) => shape().trouble_from.is_none_or(|from| self.0 < from),
-            None => Level(self.0).severity() == Severity::Normal,
+        match self {
+            Self::Verdict(level) => level.severity() == Severity::Normal,
+            Self::Number(number) => shape().trouble_from.is_none_or(|from| number < from),
         }
     }
 }

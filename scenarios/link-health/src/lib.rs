@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use engine::{
     clap,
-    scenario::general::{Case, Decision, Histogram, Opinion, Scenario, address, majority},
+    scenario::{Case, Decision, Histogram, Opinion, Scenario, address, majority},
     serde::{Deserialize, Serialize},
 };
 
@@ -37,11 +37,11 @@ pub struct Rules {
     #[command(flatten)]
     pub votes: majority::Rules,
     /// A network is down if the median of lost rounds is at least this number
-    #[arg(long, env, value_name = "ROUNDS", default_value_t = 6)]
-    pub down_from: u8,
+    #[arg(long, env, value_name = "ROUNDS", default_value_t = 6.0)]
+    pub down_from: f64,
     /// A network that is down is up again if the median of lost rounds is less than this number
-    #[arg(long, env, value_name = "ROUNDS", default_value_t = 3)]
-    pub up_below: u8,
+    #[arg(long, env, value_name = "ROUNDS", default_value_t = 3.0)]
+    pub up_below: f64,
 }
 
 /// The scenario.
@@ -54,7 +54,6 @@ impl Scenario for LinkHealth {
     const REPORT_SCHEMA: &'static str = include_str!("../report.avsc");
     type Report = Report;
     type Read<'r> = Report;
-    type Vote = u8;
     type Verdict = Link;
     type Tally = Histogram;
     type Rules = Rules;
@@ -64,11 +63,10 @@ impl Scenario for LinkHealth {
     }
 
     fn check(rules: &Rules) -> Vec<String> {
-        let mut mistakes = rules.votes.check();
-        if !(1..=rules.down_from).contains(&rules.up_below) {
-            mistakes.push("up-below: must be at least 1, and at most down-from".into());
+        if (1.0..=rules.down_from).contains(&rules.up_below) {
+            return Vec::new();
         }
-        mistakes
+        vec!["up-below: must be at least 1, and at most down-from".into()]
     }
 
     fn canonical(object_id: &str) -> Cow<'_, str> {
@@ -79,35 +77,35 @@ impl Scenario for LinkHealth {
         Some("Is this network connected?")
     }
 
-    fn opinion<'r>(&self, report: &'r Report) -> Result<Opinion<'r, u8>, String> {
-        let lost = u8::try_from(report.lost_rounds).ok().filter(|l| *l <= 10);
-        let lost = lost.ok_or("lost_rounds must be from 0 to 10")?;
-        let votes = &self.rules.votes;
-        Ok(votes.vote(
-            &report.object_id,
-            &report.agent_id,
-            lost,
+    fn validate(&self, report: &Report) -> Result<(), String> {
+        match report.lost_rounds {
+            0..=10 => Ok(()),
+            _ => Err("lost_rounds must be from 0 to 10".into()),
+        }
+    }
+
+    fn opinion<'r>(&self, report: &'r Report) -> Opinion<'r, f64> {
+        let (network, agent) = (&report.object_id, &report.agent_id);
+        Opinion::new(
+            network,
+            agent,
+            report.lost_rounds.into(),
             report.observed_at_ms,
-        ))
+        )
     }
 
     fn freshness_ms(&self) -> i64 {
         self.rules.votes.freshness_ms()
     }
 
-    fn decide(&self, case: &Case<'_, Self>) -> Decision<Link> {
-        if case.tally.votes() < self.rules.votes.quorum {
-            return Decision::NoQuorum;
-        }
-        // A network that is down must get clearly better.
-        let threshold = match case.was(Link::Down) {
-            true => self.rules.up_below,
-            false => self.rules.down_from,
-        };
-        if case.tally.median() >= threshold {
-            Decision::Verdict(Link::Down)
-        } else {
-            Decision::Verdict(Link::Up)
+    fn decide_case(&self, case: &Case<'_, Self>) -> Decision<Link> {
+        let rules = &self.rules;
+        match case.tally.median() {
+            _ if case.tally.votes() < rules.votes.quorum => Decision::NoQuorum,
+            lost if lost >= rules.down_from => Decision::Verdict(Link::Down),
+            // A network that is down must get clearly better.
+            lost if lost >= rules.up_below && case.was(Link::Down) => Decision::Verdict(Link::Down),
+            _ => Decision::Verdict(Link::Up),
         }
     }
 }

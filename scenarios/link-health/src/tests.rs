@@ -1,5 +1,3 @@
-use std::time::Duration;
-
 use engine::testing::{Random, TestDriver, compare};
 
 use super::*;
@@ -10,8 +8,8 @@ const T0: i64 = 1_700_000_000_000;
 fn rules() -> Rules {
     Rules {
         votes: majority::Rules::default(),
-        down_from: 6,
-        up_below: 3,
+        down_from: 6.0,
+        up_below: 3.0,
     }
 }
 
@@ -52,20 +50,18 @@ fn reports_that_cannot_be_right_become_dead_letters() {
 
 #[test]
 fn rules_that_cannot_work_are_refused() {
-    let mistakes = |down_from, up_below, freshness_ms| {
-        let mut rules = Rules {
+    let mistakes = |down_from, up_below| {
+        let rules = Rules {
             down_from,
             up_below,
             ..rules()
         };
-        rules.votes.freshness = Duration::from_millis(freshness_ms);
         LinkHealth::check(&rules).len()
     };
     for (down_from, up_below, expected) in [(6, 3, 0), (6, 6, 0), (6, 8, 1), (6, 0, 1)] {
-        let found = mistakes(down_from, up_below, 1);
+        let found = mistakes(f64::from(down_from), f64::from(up_below));
         assert_eq!(found, expected, "{down_from} {up_below}");
     }
-    assert_eq!(mistakes(6, 3, 0), 1);
 }
 
 #[test]

@@ -25,7 +25,7 @@ struct Origin {
     region: String,
 }
 
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(crate = "engine::serde")]
 enum Answer {
     Accepted,
@@ -37,7 +37,7 @@ engine::verdicts! {
     pub enum Provider { Works = "WORKS" Normal, Fails = "FAILS" Critical }
 }
 
-/// The scenario, with the flags --freshness and --quorum.
+/// The scenario, with the flags --freshness, --quorum and --weight.
 pub struct Payments(majority::Rules);
 
 impl Scenario for Payments {
@@ -66,12 +66,9 @@ impl Scenario for Payments {
         self.0.freshness_ms()
     }
 
-    fn decide(&self, tally: &Self::Tally) -> Decision<Provider> {
-        self.0.decide(tally)
-    }
-
+    /// The findings are the reports that vote for trouble, so those of refused probes.
     fn decide_case(&self, case: &Case<'_, Self>) -> Decision<Provider> {
-        let regions: BTreeSet<_> = refused(case).map(|probe| probe.origin.region).collect();
+        let regions: BTreeSet<_> = case.findings().map(|probe| probe.origin.region).collect();
         match regions.len() {
             2.. => Decision::Verdict(Provider::Fails),
             _ if case.tally.votes() < self.0.quorum => Decision::NoQuorum,
@@ -79,17 +76,17 @@ impl Scenario for Payments {
         }
     }
 
+    fn agents_for_alarm(&self) -> Option<usize> {
+        Some(2)
+    }
+
     fn fields(&self, provider: &str, case: &Case<'_, Self>) -> Fields {
         let is_bank = provider.ends_with("-bank");
-        let lost: f64 = refused(case).map(|probe| probe.amount).sum();
+        let lost: f64 = case.findings().map(|probe| probe.amount).sum();
         Fields::new()
             .with("team", if is_bank { "transfers" } else { "cards" })
             .with("lost_amount", lost)
     }
-}
-
-fn refused(case: &Case<'_, Payments>) -> impl Iterator<Item = Probe> {
-    case.reports().filter(|one| one.result != Answer::Accepted)
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
-use engine::testing::{TestDriver, rules};
+use engine::testing::TestDriver;
 
 use super::*;
 
 #[test]
 fn probes_in_two_regions_must_be_refused() {
     let now_ms = 1_700_000_000_000;
-    let mut driver = TestDriver::new(Payments::new(rules::<Payments>(&[])), now_ms);
+    let mut driver = TestDriver::<Payments>::with_flags(&[], now_ms);
     for (probe, region, expected) in [
         ("p1", "eu", "UNDETERMINED"),
         ("p2", "eu", "WORKS"),

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use common::schema::{self, SiteAttackVerdict, SiteAttackVerdict::UnderAttack};
-use engine::scenario::{Decision, Measurement, Opinion, Scenario, general::Case, majority};
+use engine::scenario::{Case, Decision, Measurement, Opinion, Scenario, majority};
 
 pub mod site;
 

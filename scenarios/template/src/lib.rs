@@ -56,10 +56,6 @@ impl Scenario for MyScenario {
         Self { rules }
     }
 
-    fn check(rules: &Rules) -> Vec<String> {
-        rules.votes.check::<State>()
-    }
-
     fn question(&self) -> Option<&str> {
         Some("Is this object broken?")
     }
@@ -67,8 +63,7 @@ impl Scenario for MyScenario {
     fn opinion<'r>(&self, report: &'r Report) -> Opinion<'r, State> {
         let object = &report.object_id;
         let agent = &report.agent_id;
-        let votes = &self.rules.votes;
-        votes.vote(object, agent, report.verdict, report.observed_at_ms)
+        Opinion::new(object, agent, report.verdict, report.observed_at_ms)
     }
 
     fn measurement<'r>(&self, report: &'r Report) -> Measurement<'r> {

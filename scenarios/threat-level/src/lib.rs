@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use engine::{
     clap,
-    scenario::general::{Case, Decision, Opinion, Scenario, address, majority},
+    scenario::{Case, Decision, Histogram, Opinion, Scenario, address, majority},
     serde::{Deserialize, Serialize},
 };
 
@@ -55,9 +55,8 @@ impl Scenario for ThreatLevel {
     const REPORT_SCHEMA: &'static str = include_str!("../report.avsc");
     type Report = Report;
     type Read<'r> = Report;
-    type Vote = u8;
     type Verdict = Level;
-    type Tally = ();
+    type Tally = Histogram;
     type Rules = Rules;
 
     fn new(rules: Rules) -> Self {
@@ -65,7 +64,7 @@ impl Scenario for ThreatLevel {
     }
 
     fn check(rules: &Rules) -> Vec<String> {
-        let mut mistakes = rules.votes.check();
+        let mut mistakes = Vec::new();
         let elevated = rules.elevated_from;
         if !(0.0..elevated).contains(&rules.margin) || elevated > rules.high_from {
             mistakes.push("margin: it must be 0 <= margin < elevated-from <= high-from".into());
@@ -81,11 +80,21 @@ impl Scenario for ThreatLevel {
         Some("How dangerous is this address?")
     }
 
-    fn opinion<'r>(&self, report: &'r Report) -> Result<Opinion<'r, u8>, String> {
-        let severity = u8::try_from(report.severity).ok().filter(|s| *s <= 10);
-        let severity = severity.ok_or("severity must be from 0 to 10")?;
-        let (votes, address, agent) = (&self.0.votes, &report.object_id, &report.agent_id);
-        Ok(votes.vote(address, agent, severity, report.observed_at_ms))
+    fn validate(&self, report: &Report) -> Result<(), String> {
+        match report.severity {
+            0..=10 => Ok(()),
+            _ => Err("severity must be from 0 to 10".into()),
+        }
+    }
+
+    fn opinion<'r>(&self, report: &'r Report) -> Opinion<'r, f64> {
+        let (address, agent) = (&report.object_id, &report.agent_id);
+        Opinion::new(
+            address,
+            agent,
+            report.severity.into(),
+            report.observed_at_ms,
+        )
     }
 
     fn freshness_ms(&self) -> i64 {
@@ -96,13 +105,13 @@ impl Scenario for ThreatLevel {
         Some(self.freshness_ms() / 20)
     }
 
-    fn decide(&self, case: &Case<'_, Self>) -> Decision<Level> {
+    fn decide_case(&self, case: &Case<'_, Self>) -> Decision<Level> {
         let margin = |is_reached| if is_reached { self.0.margin } else { 0.0 };
         let was_high = case.was(Level::High);
         let high = self.0.high_from - margin(was_high);
         let elevated = self.0.elevated_from - margin(was_high || case.was(Level::Elevated));
         match case.fading_mean() {
-            _ if case.votes().count() < self.0.votes.quorum as usize => Decision::NoQuorum,
+            _ if case.tally.votes() < self.0.votes.quorum => Decision::NoQuorum,
             mean if mean >= high => Decision::Verdict(Level::High),
             mean if mean >= elevated => Decision::Verdict(Level::Elevated),
             _ => Decision::Verdict(Level::Low),

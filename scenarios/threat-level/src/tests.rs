@@ -87,9 +87,6 @@ fn rules_that_cannot_work_are_refused() {
         let mistakes = ThreatLevel::check(&rules);
         assert_eq!(mistakes.len(), expected, "{rules:?}");
     }
-    let mut rules = rules();
-    rules.votes.freshness = Duration::ZERO;
-    assert_eq!(ThreatLevel::check(&rules).len(), 1);
 }
 
 #[test]

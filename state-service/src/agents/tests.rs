@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use common::schema::{CheckFields, Mute, SiteAttackReport, SiteAttackVerdict};
-use engine::scenario::general::Scenario as _;
+use engine::scenario::Scenario as _;
 use engine::{
     scenario::majority::EdgeRules,
     testing::{Random, TestDriver},
@@ -84,7 +84,7 @@ fn a_fleet_with_two_faults(seed: u64) {
         driver.commit();
         let mut census = Census::new(rules.max_silence_ms.keys(), now_ms);
         while !census
-            .count_some::<Sites>(driver.store(), FRESHNESS_MS, 150)
+            .count_some(driver.store(), &Sites::new(EdgeRules::default()), 150)
             .unwrap()
         {}
         let mut known = InstanceAgents::new(T0, 0, now_ms);
@@ -176,7 +176,7 @@ fn the_announced_end_of_a_check_is_no_sign_of_life() {
     driver.commit();
 
     let mut census = Census::new([].into_iter(), driver.now_ms());
-    let counted = census.count_some::<Sites>(driver.store(), FRESHNESS_MS, 10);
+    let counted = census.count_some(driver.store(), &Sites::new(EdgeRules::default()), 10);
     assert!(counted.unwrap());
     assert_eq!(census.agents["a"].newest_ms, T0);
 }

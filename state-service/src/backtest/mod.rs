@@ -23,7 +23,7 @@ use engine::{
             intake::{MAX_RECORD_BYTES, RecordLimits},
         },
     },
-    scenario::general::Scenario,
+    scenario::Scenario,
     voting::{audit::replay::Replay, processor::Codecs},
 };
 
@@ -106,7 +106,7 @@ struct BacktestConfig<S: Scenario> {
 
 impl<S: Scenario> Validate for BacktestConfig<S> {
     fn validate(&self) -> Vec<String> {
-        let mut errors = S::check(&self.rules.scenario);
+        let mut errors = self.rules.mistakes();
         if self
             .since
             .zip(self.until)

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use common::process::{text::printable, time::now_ms};
-use engine::scenario::general::Scenario;
+use engine::scenario::Scenario;
 use serde::Serialize;
 
 use crate::{

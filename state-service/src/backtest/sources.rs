@@ -26,7 +26,7 @@ use engine::{
         kafka::fetch::{Fetched, Fetcher, SourceRecord},
         task::Schemas,
     },
-    scenario::general::Scenario,
+    scenario::Scenario,
     voting::{
         agents::signatures::FailedCheck,
         audit::replay::{Replay, ReplayEvent, is_tick},

@@ -6,7 +6,7 @@
 use std::{ops::Range, time::Duration};
 
 use common::{avro::wire, process::output};
-use engine::scenario::general::Scenario;
+use engine::scenario::Scenario;
 
 use super::ReplayFactory;
 use crate::{

@@ -4,7 +4,7 @@ use std::{path::PathBuf, process::ExitCode};
 
 use clap::{Parser, ValueEnum as _};
 use common::process::{config::program, output};
-use engine::scenario::general::Scenario;
+use engine::scenario::Scenario;
 use from_file::{File, FromFile};
 
 use super::{CliCommand, Invocation};

@@ -16,7 +16,7 @@ use common::{
         shutdown::{self, Shutdown},
     },
 };
-use engine::scenario::general::Scenario;
+use engine::scenario::Scenario;
 
 use crate::{
     backtest, config::Config, dead_letters, incidents::rules::RuleFlags, offline::kind::StateKind,

@@ -4,7 +4,11 @@ use std::time::Duration;
 
 use common::{
     process::text::printable,
-    schema::{Phase, with_unit},
+    schema::{
+        Phase,
+        number::{join_rate, label, readable},
+        with_unit,
+    },
 };
 use jiff::Timestamp;
 
@@ -39,7 +43,7 @@ impl Timeline {
         if let Some(peak) = &incident.peak {
             lines.push(format!(
                 "- Peak: {}",
-                measured(peak.kind.as_deref(), peak.rate, unit)
+                measured(peak.kind.as_deref(), peak.measured(), unit)
             ));
         }
         if !incident.agents.is_empty() {
@@ -78,8 +82,15 @@ fn describe(what: &TimelineEvent, at_ms: i64, unit: &str) -> String {
     match what {
         TimelineEvent::FirstReport { agent_id } => format!("{} saw it first", code(agent_id)),
         TimelineEvent::Began => "the alarm began".to_owned(),
-        TimelineEvent::Peak { kind, rate } => {
-            format!("peak: {}", measured(kind.as_deref(), *rate, unit))
+        TimelineEvent::Peak {
+            kind,
+            rate,
+            exact_rate,
+        } => {
+            format!(
+                "peak: {}",
+                measured(kind.as_deref(), join_rate(*rate, *exact_rate), unit)
+            )
         }
         TimelineEvent::Paused { until_ms } => format!("a pause of {}", span(at_ms, *until_ms)),
         TimelineEvent::AgentsSilent {
@@ -104,9 +115,9 @@ fn operator(name: Option<&str>) -> String {
     name.map_or_else(|| "an operator".to_owned(), code)
 }
 
-fn measured(kind: Option<&str>, rate: Option<i64>, unit: &str) -> String {
+fn measured(kind: Option<&str>, rate: Option<f64>, unit: &str) -> String {
     let parts = rate
-        .map(|rate| with_unit(rate, unit))
+        .map(|rate| with_unit(label(readable(rate)), unit))
         .into_iter()
         .chain(kind.map(code));
     parts.collect::<Vec<_>>().join(" ")

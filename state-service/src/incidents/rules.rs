@@ -11,7 +11,7 @@ use common::{
 };
 use engine::{
     runtime::task::rules_id::RulesId,
-    scenario::general::Scenario,
+    scenario::{Scenario, SharedFlags},
     voting::processor::{Codecs, ScenarioProcessor},
 };
 use rdkafka::producer::FutureRecord;
@@ -51,12 +51,15 @@ pub(crate) struct RuleFlags<S: Scenario> {
     #[arg(long, env = "FORGET_AFTER", value_name = "DURATION", value_parser = parse_lifetime)]
     pub(crate) forget_after: Option<Duration>,
     #[command(flatten)]
+    pub(crate) shared: SharedFlags,
+    #[command(flatten)]
     pub(crate) scenario: S::Rules,
 }
 
 impl<S: Scenario> Clone for RuleFlags<S> {
     fn clone(&self) -> Self {
         Self {
+            shared: self.shared.clone(),
             scenario: self.scenario.clone(),
             ..*self
         }
@@ -132,7 +135,7 @@ impl<S: Scenario> RuleFlags<S> {
     }
 
     /// Reads what [`Self::flags`] has returned.
-    fn of(flags: &[String]) -> Result<Self, String> {
+    pub(crate) fn of(flags: &[String]) -> Result<Self, String> {
         let matches =
             Self::command().try_get_matches_from(flags.iter().map(|flag| format!("--{flag}")));
         let rules = matches.and_then(|matches| Self::from_arg_matches(&matches));
@@ -144,10 +147,15 @@ impl<S: Scenario> RuleFlags<S> {
                 .unwrap_or_default()
                 .replace("error: ", "")
         })?;
-        match S::check(&rules.scenario).join("; ") {
+        match rules.mistakes().join("; ") {
             errors if errors.is_empty() => Ok(rules),
             errors => Err(errors),
         }
+    }
+
+    /// One sentence for each mistake in the rules.
+    pub(crate) fn mistakes(&self) -> Vec<String> {
+        self.shared.mistakes::<S>(&self.scenario)
     }
 
     /// Identifies the rules in each commit. `written` is `None` if a program has built its `Config` itself.
@@ -195,6 +203,7 @@ impl<S: Scenario> RuleFlags<S> {
     /// Gives a processor the rules that are not the scenario's own.
     pub(crate) fn apply_to(&self, processor: ScenarioProcessor<S>) -> ScenarioProcessor<S> {
         processor
+            .with_weights(self.shared.weights())
             .with_calm_for(self.calm_for_ms())
             .with_max_validity(self.max_validity_ms())
             .with_forget_after(self.forget_after.map(as_ms))
@@ -361,7 +370,7 @@ mod tests {
     /// A scenario that does not say what its rules mean.
     struct Meaningless(OwnRules);
 
-    impl engine::scenario::Scenario for Meaningless {
+    impl Scenario for Meaningless {
         const NAME: &'static str = "meaningless";
         const REPORT_SCHEMA: &'static str = SITE_ATTACK_REPORT;
         type Report = SiteAttackReport;
@@ -390,6 +399,34 @@ mod tests {
         fn decide(&self, tally: &Self::Tally) -> Decision<SiteAttackVerdict> {
             self.0.vote.decide(tally)
         }
+    }
+
+    #[test]
+    fn the_shared_flags_work_although_the_scenario_ignores_them() {
+        let parse = |flag: &str| RuleFlags::<Meaningless>::of(&[flag.to_owned()]);
+        for (flag, mistake) in [
+            ("freshness=0s", "at least 1ms"),
+            ("votes-for=CLEAR=1", "not an alarm"),
+        ] {
+            assert!(parse(flag).err().unwrap().contains(mistake), "{flag}");
+        }
+        let rules = parse("weight=a=3,b=0,a=4").unwrap();
+        assert_eq!(
+            rules.shared.weights(),
+            [("a".to_owned(), 3), ("b".to_owned(), 0)].into()
+        );
+        assert_eq!(
+            (rules.shared.quorum(), rules.scenario.vote.weight.len()),
+            (Some(2), 3)
+        );
+        assert_eq!(
+            Tested::of(&["freshness=0s".to_owned()])
+                .err()
+                .unwrap()
+                .matches("1ms")
+                .count(),
+            1
+        );
     }
 
     /// A task decides again about its quiet objects if the id of its rules is known and has changed.

@@ -163,7 +163,7 @@ fn a_story_tells_everything_in_order_and_keeps_texts_as_text() {
     incident.agree("waf-1");
     incident.agree("`a|b`\n<b>[x](y)");
     let began = event(object, Event::Began, T0, &incident);
-    incident.measure(Some("http|flood"), Some(11_537), T0 + 20_000);
+    incident.measure(Some("http|flood"), Some(11_537.0), T0 + 20_000);
     incident.taken = Some(Taken {
         operator: Some("ann".into()),
         note: Some("@all".into()),

@@ -17,7 +17,7 @@ pub(crate) struct Timeline {
 }
 
 /// Something that happened.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 pub(super) struct TimelineEntry {
     /// When it happened, in ms since 1970.
     pub(super) at_ms: i64,
@@ -25,7 +25,7 @@ pub(super) struct TimelineEntry {
     pub(super) what: TimelineEvent,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 #[serde(tag = "event", rename_all = "SCREAMING_SNAKE_CASE")]
 pub(super) enum TimelineEvent {
     FirstReport {
@@ -35,6 +35,8 @@ pub(super) enum TimelineEvent {
     Peak {
         kind: Option<String>,
         rate: Option<i64>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        exact_rate: Option<f64>,
     },
     Paused {
         until_ms: i64,
@@ -138,8 +140,12 @@ fn steps_in(incident: &Incident) -> Vec<(i64, TimelineEvent)> {
     }
     steps.push((incident.began_ms, TimelineEvent::Began));
     if let Some(peak) = &incident.peak {
-        let (kind, rate) = (peak.kind.clone(), peak.rate);
-        steps.push((peak.at_ms, TimelineEvent::Peak { kind, rate }));
+        let event = TimelineEvent::Peak {
+            kind: peak.kind.clone(),
+            rate: peak.rate,
+            exact_rate: peak.exact_rate,
+        };
+        steps.push((peak.at_ms, event));
     }
     for pause in &incident.pauses {
         let until_ms = pause.until_ms;

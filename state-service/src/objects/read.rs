@@ -205,9 +205,8 @@ impl ObjectService {
                 let mut events = check.events;
                 events.retain(|event| check.is_open || event.valid_until_ms > now_ms());
                 view.checks.push(CheckView {
-                    check_id: fields
-                        .check_id
-                        .map(|id| urls::hide_queries(&id).into_owned()),
+                    check_id: (!check.id.is_empty())
+                        .then(|| urls::hide_queries(&check.id).into_owned()),
                     open: check.is_open,
                     began_at_ms: fields.began_at_ms,
                     valid_until_ms: check.events_end_ms.or(fields.valid_until_ms),

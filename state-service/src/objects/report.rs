@@ -10,7 +10,7 @@ use common::{
 };
 use engine::{
     runtime::task::intake::check_key,
-    scenario::general::Scenario,
+    scenario::Scenario,
     voting::processor::{Codecs, check_time},
 };
 

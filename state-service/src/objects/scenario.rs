@@ -12,7 +12,7 @@ use common::{
 };
 use engine::{
     runtime::store::{IdDigest, IsMarked, Store, StoreError},
-    scenario::general::Scenario,
+    scenario::Scenario,
     service::Rejected,
     voting::processor::{census::Census, routine, view},
 };
@@ -246,7 +246,7 @@ impl<S: Scenario> AnyScenario for TypedScenario<S> {
     }
 
     fn count_votes(&self, census: &mut Census, store: &Store, rows: usize) -> anyhow::Result<bool> {
-        census.count_some::<S>(store, self.freshness_ms(), rows)
+        census.count_some(store, &*self.0.scenario, rows)
     }
 
     fn digest(

@@ -7,7 +7,7 @@ use common::{
     schema::{ObjectState, STATE},
 };
 use engine::{
-    scenario::general::Scenario,
+    scenario::Scenario,
     service::Value,
     voting::{
         processor::{Codecs, view},
@@ -116,7 +116,7 @@ impl<S: Scenario> StateKind for RuleFlags<S> {
     }
 
     fn mistakes(&self) -> Vec<String> {
-        S::check(&self.scenario)
+        Self::mistakes(self)
     }
 
     fn converter(

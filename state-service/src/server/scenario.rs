@@ -10,7 +10,7 @@ use common::{
 };
 use engine::{
     runtime::instance::{Instance, identity::Identity},
-    scenario::general::Scenario,
+    scenario::Scenario,
     voting::agents::activity::AgentActivity,
 };
 use futures_util::future::LocalBoxFuture;

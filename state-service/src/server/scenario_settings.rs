@@ -5,11 +5,10 @@ use std::{path::PathBuf, sync::Arc};
 use common::avro::Encoder;
 use engine::{
     runtime::{task::rules_id::RulesId, worker::ProcessorFactory},
-    scenario::general::Scenario,
+    scenario::Scenario,
     voting::{
         agents::{activity::AgentActivity, signatures::Keyring},
         processor::{Codecs, ScenarioProcessor, late::LateReports},
-        scenario::majority::weights_in,
     },
 };
 
@@ -68,8 +67,7 @@ impl ScenarioSettings {
         flags: Option<Vec<String>>,
     ) -> anyhow::Result<Self> {
         let scenario = Arc::new(S::new(config.rules.scenario.clone()));
-        let weights = weights_in(flags.iter().flatten().map(String::as_str));
-        let agents_needed = AgentsNeeded::by_rules_of(Arc::clone(&scenario), weights);
+        let agents_needed = AgentsNeeded::by_rules_of(Arc::clone(&scenario), &config.rules.shared);
         let file = scenario.rule_file().map(str::to_owned);
         let written_rules = flags.map(|flags| RuleSet { flags, file });
         Ok(Self {

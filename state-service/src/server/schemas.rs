@@ -152,7 +152,7 @@ mod tests {
 
     use axum::{Json, Router, http::StatusCode};
     use clap::Parser as _;
-    use engine::scenario::general::Scenario as _;
+    use engine::scenario::Scenario as _;
     use serde_json::json;
     use site_attack::SiteAttackScenario;
 

@@ -19,7 +19,7 @@ use common::{
 };
 use engine::{
     runtime::{instance::reset::running_instances, store::OBJECT, task::stores::NamedKey},
-    scenario::general::Scenario,
+    scenario::Scenario,
     voting::snapshot::{ExportedObject, Vocabulary, export_object},
 };
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@ use anyhow::Result;
 use common::{
     avro::registry::Registry, http::access::Access, kafka::topics::TopicNames, process::output,
 };
-use engine::scenario::general::Scenario;
+use engine::scenario::Scenario;
 
 use crate::{
     agents::keys::KeyFiles,

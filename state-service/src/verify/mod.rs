@@ -13,7 +13,7 @@ use common::{
 };
 use engine::{
     runtime::task::rules_id::RulesId,
-    scenario::general::Scenario,
+    scenario::Scenario,
     voting::{
         audit::comparison::ComparisonScope,
         processor::{Codecs, ScenarioProcessor},
@@ -72,7 +72,7 @@ struct VerifyConfig<S: Scenario> {
 
 impl<S: Scenario> Validate for VerifyConfig<S> {
     fn validate(&self) -> Vec<String> {
-        let mut errors = S::check(&self.rules.scenario);
+        let mut errors = self.rules.mistakes();
         if self.since > common::process::time::now_ms() {
             errors.push("since: must not be in the future".to_owned());
         }

@@ -13,7 +13,7 @@ use engine::{
         store::memory::MemoryPool,
         task::{ORIGINAL_TIME, Schemas, TaskSettings, intake::RecordLimits, rules_id::RulesId},
     },
-    scenario::general::Scenario,
+    scenario::Scenario,
     voting::{
         audit::{
             changelog::{ChangelogReplay, ReplayInput, ReplayedPartition, source_record},

@@ -75,7 +75,7 @@ export const requests = [];
 globalThis.fetch = async (url, { method = "GET", body: sent }) => {
   requests.push({ url, body: sent && JSON.parse(sent) });
   const [status, body] = answers.get(`${method} ${new URL(url).pathname}`) ?? [404];
-  return { status, ok: status < 300, json: async () => structuredClone(body) };
+  return { status, ok: status < 300, text: async () => JSON.stringify(body) ?? "" };
 };
 
 /** The event streams that the page has opened, oldest first. */

@@ -8,7 +8,7 @@ mod drain;
 
 use decoding::Decoding;
 use drain::Drain;
-use engine::scenario::{general::Scenario, majority};
+use engine::scenario::{Scenario, majority};
 use from_file::{File, FromFile};
 use site_attack::SiteAttackScenario;
 

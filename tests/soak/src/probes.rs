@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use common::{
-    avro::{Decoder, Schema, wire},
+    avro::{Decoder, wire},
     kafka::{self, KafkaArgs, partitioner::partition_of},
     schema::{ObjectState, STATE},
 };
@@ -111,7 +111,7 @@ impl Probes {
         }
         consumer.assign(&all)?;
         let decoder = Decoder::<ObjectState>::new(STATE)?;
-        let schema = Schema::parse(0, STATE)?;
+        let forms = common::schema::legacy::stored_forms(STATE)?;
         let (probes, topic) = (Arc::clone(self), topic.to_owned());
         let look = move || {
             let mut checked = Instant::now();
@@ -134,8 +134,9 @@ impl Probes {
                 if message.key().is_some_and(|key| key.starts_with(b"probe-"))
                     && let Some(value) = message.payload()
                     && let Ok((_, datum)) = wire::split(value)
-                    && let Some(state) = ObjectState::completions(datum)
-                        .find_map(|datum| decoder.decode(&schema, &datum).ok())
+                    && let Some(state) = forms
+                        .iter()
+                        .find_map(|form| decoder.decode(form, datum).ok())
                 {
                     probes.seen(&state);
                 }

@@ -5,7 +5,7 @@
 
 pub(super) mod records;
 
-use crate::schema::{Incident, Pause, Peak, Phase, Severity};
+use crate::schema::{Incident, Pause, Peak, Phase, Severity, number::split_rate};
 
 /// By default, an incident is over when its object has been normal for this time, in ms.
 pub const CALM_FOR_MS: i64 = 60_000;
@@ -173,18 +173,31 @@ impl Incident {
     }
 
     /// Notes what an agent measured at `at_ms`. It becomes the peak if its rate is the highest so far.
-    pub fn measure(&mut self, kind: Option<&str>, rate: Option<i64>, at_ms: i64) {
-        if self.peak.as_ref().is_some_and(|peak| peak.rate >= rate) {
+    pub fn measure(&mut self, kind: Option<&str>, rate: Option<f64>, at_ms: i64) {
+        let rate = rate.filter(|rate| rate.is_finite());
+        if self
+            .peak
+            .as_ref()
+            .is_some_and(|peak| peak.measured() >= rate)
+        {
             return;
         }
+        let (rate, exact_rate) = split_rate(rate);
         let kind = kind.map(super::urls::hide_queries);
         let kind = kind.as_deref().map(shortened);
         match &mut self.peak {
-            Some(peak) if peak.kind.as_deref() == kind => (peak.rate, peak.at_ms) = (rate, at_ms),
+            Some(peak) if peak.kind.as_deref() == kind => {
+                (peak.rate, peak.exact_rate, peak.at_ms) = (rate, exact_rate, at_ms);
+            }
             _ if kind.is_none() && rate.is_none() => {}
             peak => {
                 let kind = kind.map(str::to_owned);
-                *peak = Some(Peak { kind, rate, at_ms });
+                *peak = Some(Peak {
+                    kind,
+                    rate,
+                    at_ms,
+                    exact_rate,
+                });
             }
         }
     }

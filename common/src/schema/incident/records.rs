@@ -1,11 +1,14 @@
 //! An incident, and the records of the topic `<application>.incidents`. The rules are in [`crate::schema::incident`].
 //!
-//! Stored rows contain [`Incident`], too: a new field or a new order of variants needs a new layout of rows.
+//! Stored rows contain the parts of an [`Incident`], too: a new field or a new order of variants needs a new layout of rows.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{avro::put, schema::Severity};
+use crate::{
+    avro::put,
+    schema::{Severity, number::join_rate},
+};
 
 /// Avro schema of [`IncidentEvent`].
 pub const INCIDENT_EVENT: &str = include_schema!("incident-event.avsc");
@@ -80,14 +83,29 @@ pub struct FirstReport {
 }
 
 /// The highest measurement of an incident.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Peak {
     /// The kind of trouble in the agent's words, such as `http-flood`.
     pub kind: Option<String>,
-    /// The rate; for site-attack, in requests per second.
+    /// The rate, rounded to a whole number; for site-attack, in requests per second.
     pub rate: Option<i64>,
     /// When the agent measured it, in ms since 1970.
     pub at_ms: i64,
+    /// The rate as the agent sent it, if it is not a whole number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exact_rate: Option<f64>,
+}
+
+/// A rate is never NaN.
+impl Eq for Peak {}
+
+impl Peak {
+    /// The rate, as the agent sent it.
+    #[must_use]
+    #[inline]
+    pub fn measured(&self) -> Option<f64> {
+        join_rate(self.rate, self.exact_rate)
+    }
 }
 
 /// A time within an incident in which the verdict was normal, or the agents were silent.
@@ -179,7 +197,7 @@ pub struct RuleFile {
 
 put::enums!(Phase, Event);
 put::record!(FirstReport: agent_id, at_ms);
-put::record!(Peak: kind, rate, at_ms);
+put::record!(Peak: kind, rate, at_ms, exact_rate);
 put::record!(Pause: from_ms, until_ms, agents_silent);
 put::record!(Taken: operator, note, at_ms);
 put::record!(

@@ -102,7 +102,7 @@ fn the_peak_is_the_first_highest_rate_with_its_kind_and_time() {
         ("c", 9, 5),
         ("a", 1, 6),
     ] {
-        incident.measure(Some(kind), Some(rate), at_ms);
+        incident.measure(Some(kind), Some(f64::from(rate)), at_ms);
     }
     let peak = incident.peak.unwrap();
     assert_eq!(
@@ -153,7 +153,7 @@ proptest! {
         prop_assert_eq!(incident.over_ms.is_some(), is_calming);
 
         // The fast encoder writes what the library writes.
-        incident.measure(Some("http-flood"), Some(7), 3);
+        incident.measure(Some("http-flood"), Some(7.0), 3);
         incident.first_report = Some(FirstReport { agent_id: "waf-1".into(), at_ms: -5 });
         incident.taken = Some(Taken { operator: Some("ann".into()), note: None, at_ms: 9 });
         let event = IncidentEvent { object_id: String::new(), event: Event::Began, at_ms: 0, operator: None, incident };

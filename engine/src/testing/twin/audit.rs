@@ -26,7 +26,7 @@ use crate::{
             comparison::{ComparisonScope, Finding, Publication, PublishedRecords},
         },
         processor::ScenarioProcessor,
-        scenario::general::Scenario,
+        scenario::Scenario,
     },
 };
 

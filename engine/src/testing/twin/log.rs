@@ -15,7 +15,7 @@ use super::{Observation, Twins};
 use crate::{
     runtime::task::{clock::Tick, source_position::SourcePosition},
     testing::{REPORT, Random},
-    voting::scenario::general::Scenario,
+    voting::scenario::Scenario,
 };
 
 const RECORDS: i64 = 200;

@@ -7,7 +7,9 @@
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use super::{Random, TestDriver};
-use crate::voting::{processor::ScenarioProcessor, scenario::general::Scenario};
+use crate::voting::{
+    processor::ScenarioProcessor, scenario::Scenario, votes::first_report::TroubleThreshold,
+};
 
 mod audit;
 mod log;
@@ -91,7 +93,7 @@ impl<S: Scenario> Twins<S> {
         let mut processor = self.driver.processor().with_rules_id(rules_id);
         if let (NEW_RULES, Some(scenario)) = (rules_id, &self.new_rules) {
             processor.scenario = Arc::clone(scenario);
-            processor.threshold.0 = scenario.trouble_from();
+            processor.threshold = TroubleThreshold::new(scenario.trouble_from());
         }
         processor
     }

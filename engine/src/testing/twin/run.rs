@@ -20,7 +20,7 @@ use crate::{
     testing::{Random, processor::KnownSchemas},
     voting::{
         agents::changes::ChangeId, audit::changelog::source_record, object::Object,
-        processor::ScenarioProcessor, scenario::general::Scenario,
+        processor::ScenarioProcessor, scenario::Scenario,
     },
 };
 

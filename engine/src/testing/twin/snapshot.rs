@@ -12,7 +12,7 @@ use crate::{
     voting::{
         agents::changes::ChangeId,
         object::{Object, StoredObject},
-        scenario::general::Scenario,
+        scenario::Scenario,
         snapshot::{ExportedObject, ObjectImporter, Vocabulary, export_object},
         votes::Votes,
     },

@@ -31,7 +31,7 @@ fn kinds(case: &Case<'_, TwoKinds>) -> BTreeSet<String> {
 
 impl Scenario for TwoKinds {
     const NAME: &'static str = "two-kinds";
-    const REPORT_SCHEMA: &'static str = <Sites as Scenario>::REPORT_SCHEMA;
+    const REPORT_SCHEMA: &'static str = Sites::REPORT_SCHEMA;
     const READS_REPORTS: bool = true;
     type Report = SiteAttackReport;
     type Read<'r> = SiteAttackReport;
@@ -54,10 +54,6 @@ impl Scenario for TwoKinds {
 
     fn freshness_ms(&self) -> i64 {
         FRESHNESS_MS
-    }
-
-    fn decide(&self, _: &Self::Tally) -> Decision<SiteAttackVerdict> {
-        Decision::NoQuorum
     }
 
     fn decide_case(&self, case: &Case<'_, Self>) -> Decision<SiteAttackVerdict> {

@@ -126,6 +126,7 @@ fn acknowledgement_silence_and_evidence_are_stored() {
     object.evidence = Some(Box::new(Evidence {
         kind: Some("http-flood".into()),
         peak_rate: Some(900),
+        exact_peak_rate: None,
     }));
     assert_eq!(
         row(&object).escape_ascii().to_string(),

@@ -6,7 +6,7 @@ use common::schema::{
     SITE_ATTACK_REPORT, SiteAttackReport, SiteAttackReportRead, SiteAttackVerdict,
 };
 
-use crate::scenario::{Decision, Measurement, Opinion, Scenario, general::Case, majority};
+use crate::scenario::{Case, Decision, Measurement, Opinion, Scenario, majority};
 
 pub(crate) struct Sites(majority::EdgeRules);
 

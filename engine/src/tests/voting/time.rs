@@ -1,10 +1,7 @@
 //! Time comes from the log, and an outage of ours is not the agents' silence.
 
 use crate::{
-    scenario::{
-        general::{Case, Decision, Opinion, Scenario},
-        majority,
-    },
+    scenario::{Case, Decision, Histogram, Opinion, Scenario, majority},
     testing::{TestDriver, twin::Twins},
 };
 use common::schema::{
@@ -46,30 +43,29 @@ impl<const PANICS: bool> Scenario for Fading<PANICS> {
     const REPORT_SCHEMA: &'static str = Sites::REPORT_SCHEMA;
     type Report = SiteAttackReport;
     type Read<'r> = SiteAttackReport;
-    type Vote = u8;
     type Verdict = SiteAttackVerdict;
-    type Tally = ();
+    type Tally = Histogram;
     type Rules = majority::Rules;
 
     fn new(_: Self::Rules) -> Self {
         Self
     }
 
-    fn opinion<'r>(&self, report: &'r SiteAttackReport) -> Result<Opinion<'r, u8>, String> {
-        let vote = u8::from(report.verdict == UnderAttack) * 10;
-        Ok(Opinion::new(
+    fn opinion<'r>(&self, report: &'r SiteAttackReport) -> Opinion<'r, f64> {
+        let vote = f64::from(report.verdict == UnderAttack) * 10.0;
+        Opinion::new(
             &report.object_id,
             &report.agent_id,
             vote,
             report.observed_at_ms,
-        ))
+        )
     }
 
     fn freshness_ms(&self) -> i64 {
         MINUTE
     }
 
-    fn decide(&self, case: &Case<'_, Self>) -> Decision<SiteAttackVerdict> {
+    fn decide_case(&self, case: &Case<'_, Self>) -> Decision<SiteAttackVerdict> {
         assert!(!PANICS || case.votes().count() > 0, "no votes");
         let limit = if case.was(UnderAttack) { 2.0 } else { 5.0 };
         Decision::Verdict([Clear, UnderAttack][usize::from(case.fading_mean() >= limit)])
@@ -80,7 +76,7 @@ impl<const PANICS: bool> Scenario for Fading<PANICS> {
     }
 }
 
-trait SiteScenario: Scenario<Report = SiteAttackReport, Rules: Default> + Sized {
+trait SiteScenario: Scenario<Report = SiteAttackReport, Rules: Default> {
     fn twins() -> Twins<Self> {
         let sites = ["a.example", "b.example", "c.example"];
         Twins::new(Self::new(Self::Rules::default()), sites, |random, seen| {

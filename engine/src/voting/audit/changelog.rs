@@ -22,7 +22,7 @@ use crate::{
             rules_id::RulesId,
         },
     },
-    voting::{processor::ScenarioProcessor, scenario::general::Scenario},
+    voting::{processor::ScenarioProcessor, scenario::Scenario},
 };
 
 /// Why a published record is not checked. The text completes "because".

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use common::{
     avro::Schema,
     kafka::record::TopicRecord,
-    schema::{INCIDENT_EVENT, IncidentEvent, ObjectState, STATE},
+    schema::{INCIDENT_EVENT, Incident, IncidentEvent, ObjectState, STATE},
 };
 use itertools::Itertools as _;
 use serde::{Serialize, de::DeserializeOwned};
@@ -18,13 +18,29 @@ use super::{
 };
 
 /// A record that a service publishes.
-pub trait Publication: PartialEq + Serialize + DeserializeOwned {
+pub trait Publication: Clone + PartialEq + Serialize + DeserializeOwned {
     const SCHEMA: &'static str;
     /// Is its topic the compacted one of states?
     const IS_STATE: bool;
     /// Its time, and a number that tells records of the same key and time apart.
     fn identity(&self) -> (i64, i64);
     fn describe(&self) -> String;
+    /// The record as an instance without [`RealNumbers`](common::schema::Capability::RealNumbers) publishes it.
+    #[must_use]
+    fn with_whole_rates(self) -> Self;
+}
+
+/// Is a published value what the replay expects?
+fn is_expected<T: Publication>(published: &Decoded<T>, expected: &Option<T>) -> bool {
+    published
+        .as_ref()
+        .is_ok_and(|value| value == expected || *value == expected.clone().map(T::with_whole_rates))
+}
+
+fn round_peak(incident: &mut Incident) {
+    if let Some(peak) = &mut incident.peak {
+        peak.exact_rate = None;
+    }
 }
 
 impl Publication for ObjectState {
@@ -38,6 +54,14 @@ impl Publication for ObjectState {
     fn describe(&self) -> String {
         format!("the state {} with version {}", self.verdict, self.version)
     }
+
+    fn with_whole_rates(mut self) -> Self {
+        self.incident.iter_mut().for_each(round_peak);
+        if let Some(evidence) = &mut self.evidence {
+            evidence.exact_peak_rate = None;
+        }
+        self
+    }
 }
 
 impl Publication for IncidentEvent {
@@ -50,6 +74,11 @@ impl Publication for IncidentEvent {
 
     fn describe(&self) -> String {
         format!("the event {:?} of {}", self.event, self.object_id)
+    }
+
+    fn with_whole_rates(mut self) -> Self {
+        round_peak(&mut self.incident);
+        self
     }
 }
 
@@ -237,7 +266,7 @@ impl<T: Publication> KeyComparison<'_, T> {
                     continue;
                 };
                 let fits =
-                    |at: &usize| !must_be_equal || value.as_ref() == Ok(&self.expected[*at].value);
+                    |at: &usize| !must_be_equal || is_expected(value, &self.expected[*at].value);
                 pairs[index] = candidates
                     .iter()
                     .position(fits)
@@ -313,7 +342,7 @@ impl<T: Publication> KeyComparison<'_, T> {
                 weights[left]
                     * u32::from(
                         identities[index] == one.identity
-                            && self.values[index].as_ref() == Ok(&one.value),
+                            && is_expected(&self.values[index], &one.value),
                     )
             };
             let aligned = align(published.len(), expected.len(), weight);
@@ -361,7 +390,9 @@ impl<T: Publication> KeyComparison<'_, T> {
                     "{} does not follow from the reports, or was published twice",
                     describe(value.as_ref())
                 )),
-                (Ok(value), Some(expected)) if *value != expected.value => {
+                (Ok(value), Some(expected))
+                    if !is_expected(&self.values[index], &expected.value) =>
+                {
                     Some(differences(value.as_ref(), expected.value.as_ref()))
                 }
                 (Ok(value), Some(expected)) if pair < Some(next) && expected.is_due => {

@@ -30,7 +30,7 @@ use crate::{
         agents::mutes::Mutes,
         object::Object,
         processor::{ScenarioProcessor, view},
-        scenario::general::Scenario,
+        scenario::Scenario,
     },
 };
 

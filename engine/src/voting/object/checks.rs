@@ -6,12 +6,9 @@ use common::schema::{Phase, Severity, Verdict as _};
 
 use super::{Object, VotePosition};
 use crate::voting::{
-    scenario::{
-        general::{Scenario, VoteValue},
-        judge::Judge,
-    },
+    scenario::{Scenario, VoteOf, VoteValue, judge::Judge},
     votes::{
-        Decision, MAX_VOTES_BYTES, Opinion, StoredVote,
+        Decision, MAX_VOTES_BYTES, Opinion, StoredValue, StoredVote,
         checks::{AgentChecks, Check, Checks, ChecksExpired, Validity},
     },
 };
@@ -167,6 +164,7 @@ impl<S: Scenario> Object<S> {
             .filter(|open| !is_excluded && !matches!(open.phase, Phase::Calm | Phase::Fading))
             .is_some_and(|open| checks.note_recurrence(&agent, old, &mut new, open, freshness_ms));
         let id = new.id.clone();
+        agent.end_findings_before(&new);
         agent.insert(new);
         let expired = agent.remove_expired(self.normal_vote(), freshness_ms, now_ms);
         let position = self.position_of(agent_id);
@@ -292,16 +290,16 @@ impl<S: Scenario> Object<S> {
         matches!(decision, Decision::Verdict(verdict) if verdict.severity() != Severity::Normal)
     }
 
-    /// Like [`Self::set_vote`], for a vote that is given by its index.
+    /// Like [`Self::set_vote`], for a vote in its stored form.
     pub(super) fn put_vote(
         &mut self,
         at: VotePosition,
-        vote: &Opinion<'_, u8>,
+        vote: &Opinion<'_, StoredValue>,
         counted: bool,
         report: &[u8],
     ) {
         // A vote that only another release knows is stored, but is not in the tally.
-        let value = S::Vote::from_index(vote.verdict).filter(|_| counted);
+        let value = vote.verdict.read::<VoteOf<S>>().filter(|_| counted);
         self.set_vote(at, vote, vote.verdict, value, report);
     }
 }
@@ -315,20 +313,23 @@ pub(super) fn report_for<S: Scenario>(parts: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Orders checks: verdicts by their severity and then by their index, and numbers by their value.
-pub(super) fn seriousness<S: Scenario>(check: &Check) -> (bool, Option<Severity>, u8) {
+pub(super) fn seriousness<S: Scenario>(check: &Check) -> (bool, Option<Severity>, i64) {
     (
         check.is_trouble,
         verdict_of::<S>(check.vote).map(S::Verdict::severity),
-        check.vote,
+        check.vote.rank::<VoteOf<S>>(),
     )
 }
 
-/// The verdict of the vote with this index; `None` for a number.
-fn verdict_of<S: Scenario>(vote: u8) -> Option<S::Verdict> {
-    S::Verdict::named(&S::Vote::from_index(vote)?.label())
+/// The verdict of this vote; `None` for a number.
+fn verdict_of<S: Scenario>(vote: StoredValue) -> Option<S::Verdict> {
+    let vote = vote
+        .read::<VoteOf<S>>()
+        .filter(|vote| vote.number().is_none())?;
+    S::Verdict::named(&vote.label())
 }
 
-/// Is the vote with this index for a routine verdict? Such a vote reports no trouble.
-pub(crate) fn is_routine<S: Scenario>(vote: u8) -> bool {
+/// Is this vote for a routine verdict? Such a vote reports no trouble.
+pub(crate) fn is_routine<S: Scenario>(vote: StoredValue) -> bool {
     verdict_of::<S>(vote).is_some_and(S::Verdict::is_routine)
 }

@@ -9,8 +9,11 @@ use serde::{Deserialize, Serialize};
 use super::Object;
 use crate::voting::{
     agents::mutes::Mutes,
-    scenario::general::{Scenario, VoteValue as _},
-    votes::checks::{Burst, Check, Checks, ChecksExpired, Events, Period, describe},
+    scenario::Scenario,
+    votes::{
+        StoredValue,
+        checks::{Burst, Check, Checks, ChecksExpired, Events, Period, describe},
+    },
 };
 
 /// An alarm begins with the first few events, so its state is published again after this time, in ms. That is less than a
@@ -133,7 +136,7 @@ impl<S: Scenario> Object<S> {
     ) -> EventsFollowed {
         let mut followed = match scenario
             .vote_of_combined_events()
-            .and_then(|alarm| Some([self.normal_vote()?, alarm.to_index()]))
+            .and_then(|alarm| Some([self.normal_vote()?, StoredValue::of(alarm)]))
         {
             Some(votes) => self.count_together(votes, mutes, scenario.freshness_ms(), now_ms),
             None => EventsFollowed::default(),
@@ -155,7 +158,7 @@ impl<S: Scenario> Object<S> {
     /// have the n newest of all. `votes` are the normal vote and the alarm.
     fn count_together(
         &mut self,
-        votes: [u8; 2],
+        votes: [StoredValue; 2],
         mutes: &Mutes,
         freshness_ms: i64,
         now_ms: i64,

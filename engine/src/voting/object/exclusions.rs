@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::{MAX_WHY_BYTES, Object};
 use crate::voting::{
     agents::mutes::Mutes,
-    scenario::general::{Scenario, VoteValue as _},
-    votes::{Tally as _, expiry},
+    scenario::{Scenario, VoteOf},
+    votes::{AnyTally as _, expiry},
 };
 
 /// Maximum number of withdrawals in one object.
@@ -218,17 +218,17 @@ impl<S: Scenario> Object<S> {
 
     fn set_counted(&mut self, at: usize, counts: bool) {
         let head = self.votes.head(at);
-        let value = S::Vote::from_index(head.verdict);
+        let value = head.verdict.read::<VoteOf<S>>();
         if counts && !head.counted {
             self.votes.recount(at);
             if let Some(value) = value {
-                self.tally.add(value, head.weight);
+                self.tally.count(value, head.weight);
                 self.trouble.add(value);
             }
         } else if head.counted && !counts {
             self.votes.uncount(at);
             if let Some(value) = value {
-                self.tally.subtract(value, head.weight);
+                self.tally.uncount(value, head.weight);
                 self.trouble.subtract(value);
             }
             // The next incident must not say that this agent saw the trouble first.

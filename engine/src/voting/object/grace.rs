@@ -19,12 +19,9 @@ use crate::{
     runtime::task::clock::{LogClock, MAX_GAP_MS, remembered_until_ms},
     voting::{
         agents::mutes::Mutes,
-        scenario::{
-            general::{Case, Scenario, VoteValue as _},
-            judge::Judge,
-        },
+        scenario::{Case, Scenario, VoteOf, judge::Judge},
         votes::{
-            Decision, MAX_VOTES_BYTES, Opinion,
+            Decision, MAX_VOTES_BYTES, Opinion, StoredValue,
             checks::{Check, Validity, grace_ms},
         },
     },
@@ -247,7 +244,7 @@ impl<S: Scenario> Object<S> {
     #[cold]
     pub(crate) fn note_awaited(
         &mut self,
-        opinion: &Opinion<'_, S::Vote>,
+        opinion: &Opinion<'_, VoteOf<S>>,
         check_id: &str,
         report: &[u8],
     ) {
@@ -257,7 +254,7 @@ impl<S: Scenario> Object<S> {
         match grace.awaited.get_mut(&key) {
             Some(vote) if opinion.observed_at_ms < vote.resumed_ms && has_room => {
                 vote.check.report = report_for::<S>(&[report]);
-                vote.check.vote = opinion.verdict.to_index();
+                vote.check.vote = StoredValue::of(opinion.verdict);
                 vote.check.weight = opinion.weight;
                 vote.check.is_trouble = self.trouble.threshold.is_reached_by(opinion.verdict);
             }
@@ -318,12 +315,20 @@ impl<S: Scenario> Object<S> {
         for (agent_id, check, at_ms) in all {
             let vote = Opinion::new("", agent_id, check.vote, at_ms).with_weight(check.weight);
             imagined.put_vote(imagined.position_of(agent_id), &vote, true, &check.report);
+            if S::READS_REPORTS {
+                let checks = imagined.checks.get_or_insert_default();
+                let mut agent = checks.take(agent_id).unwrap_or_default();
+                agent.insert(check.clone());
+                checks.put(agent_id, agent);
+            }
         }
         let case = Case {
             tally: &imagined.tally,
             votes: &imagined.votes,
+            checks: imagined.checks.as_deref().or(self.checks.as_deref()),
+            has_trouble: !imagined.trouble.is_empty(),
             ..self.case(scenario, now_ms)
         };
-        (scenario.decide(&case) != fresh).then_some(present)
+        (scenario.decide_case(&case) != fresh).then_some(present)
     }
 }

@@ -5,6 +5,7 @@ use std::num::NonZeroI64;
 
 use common::{
     kafka::topics::LARGEST_RECORD_BYTES,
+    process::panics,
     schema::{
         Acknowledgement, Basis, Cause, Evidence, Fields, Incident, Phase, Severity, Silence,
         Verdict,
@@ -15,13 +16,10 @@ use serde::{Deserialize, Serialize};
 use super::{
     agents::changes::ChangeId,
     object::history::{HistoryCommand, TransitionHistory},
-    scenario::{
-        general::{Case, Previous, Scenario, VoteValue},
-        judge::Judge,
-    },
+    scenario::{Case, Previous, Scenario, VoteOf, VoteValue, judge::Judge},
     silences::SilenceSchedule,
     votes::{
-        Ballot, Decision, Opinion, Tally as _, Votes, checks::Checks, expiry,
+        AnyTally as _, Ballot, Decision, Opinion, StoredValue, Votes, checks::Checks, expiry,
         first_report::AlarmVotes,
     },
 };
@@ -32,6 +30,7 @@ pub(crate) mod events;
 pub(crate) mod exclusions;
 pub(crate) mod grace;
 pub mod history;
+mod numbers;
 mod pruning;
 pub(crate) mod row;
 mod stored;
@@ -172,7 +171,7 @@ impl VotePosition {
     /// Did the agent's previous vote count, and report trouble?
     pub(crate) fn was_trouble<V: VoteValue>(self, threshold: TroubleThreshold) -> bool {
         self.ballot
-            .and_then(|old| V::from_index(old.verdict))
+            .and_then(|old| old.verdict.read::<V>())
             .is_some_and(|vote| threshold.is_reached_by(vote))
     }
 
@@ -204,7 +203,7 @@ impl<S: Scenario> Default for Object<S> {
             exclusions: None,
             grace: None,
             copy_expiry_ms: None,
-            tally: S::Tally::default(),
+            tally: S::Tally::empty(),
         }
     }
 }
@@ -213,7 +212,7 @@ impl<S: Scenario> Object<S> {
     /// Compares a report with the stored report of its agent.
     #[must_use]
     #[inline(always)]
-    pub fn check(&self, opinion: &Opinion<'_, S::Vote>) -> VoteOutcome {
+    pub fn check(&self, opinion: &Opinion<'_, VoteOf<S>>) -> VoteOutcome {
         let at = match self.votes.find(opinion.agent_id) {
             Ok(at) => at,
             Err(at) => return VoteOutcome::Newer(VotePosition::free(at)),
@@ -235,7 +234,7 @@ impl<S: Scenario> Object<S> {
     pub(crate) fn renewal_ms(
         &self,
         position: VotePosition,
-        opinion: &Opinion<'_, S::Vote>,
+        opinion: &Opinion<'_, VoteOf<S>>,
     ) -> Option<i64> {
         let old = self.votes.head(position.vote.ok()?);
         let was_normal = old.counted && !self.is_trouble(old.verdict);
@@ -262,7 +261,7 @@ impl<S: Scenario> Object<S> {
     }
 
     /// Stores a vote without its report, unless the agent's stored vote is as new.
-    pub(crate) fn recover_vote(&mut self, vote: &Opinion<'_, u8>) {
+    pub(crate) fn recover_vote(&mut self, vote: &Opinion<'_, StoredValue>) {
         let agent_id = vote.agent_id;
         let stored = self.votes.find(agent_id).map(|at| self.votes.head(at));
         if !stored.is_ok_and(|own| {
@@ -286,24 +285,24 @@ impl<S: Scenario> Object<S> {
     pub fn apply(
         &mut self,
         at: VotePosition,
-        opinion: &Opinion<'_, S::Vote>,
+        opinion: &Opinion<'_, VoteOf<S>>,
         freshness_ms: i64,
         now_ms: i64,
         report: &[u8],
     ) {
         let counted = expiry(opinion.observed_at_ms, freshness_ms) > now_ms;
         let value = counted.then_some(opinion.verdict);
-        self.set_vote(at, opinion, opinion.verdict.to_index(), value, report);
+        self.set_vote(at, opinion, StoredValue::of(opinion.verdict), value, report);
     }
 
-    /// Stores the vote of an agent with the index `verdict`. `value` is what it adds to the tally, if it counts.
+    /// Stores the vote of an agent as `verdict`. `value` is what it adds to the tally, if it counts.
     #[inline(always)]
     fn set_vote<V>(
         &mut self,
         at: VotePosition,
         opinion: &Opinion<'_, V>,
-        verdict: u8,
-        value: Option<S::Vote>,
+        verdict: StoredValue,
+        value: Option<VoteOf<S>>,
         report: &[u8],
     ) {
         let counted = value.is_some();
@@ -314,16 +313,16 @@ impl<S: Scenario> Object<S> {
             return;
         }
         if let Some(value) = value {
-            self.tally.add(value, weight);
+            self.tally.count(value, weight);
             self.trouble.add(value);
         }
         if let Err(position) = at.vote {
             self.trouble.make_room(position);
         }
         if let Some(old) = at.ballot
-            && let Some(verdict) = S::Vote::from_index(old.verdict)
+            && let Some(verdict) = old.verdict.read::<VoteOf<S>>()
         {
-            self.tally.subtract(verdict, old.weight);
+            self.tally.uncount(verdict, old.weight);
             self.trouble.subtract(verdict);
         }
     }
@@ -338,8 +337,8 @@ impl<S: Scenario> Object<S> {
                 && expiry(vote.observed_at_ms, freshness_ms) <= now_ms
                 && (self.checks.is_none() || !self.has_checks_of(self.votes.get(at).agent))
             {
-                if let Some(verdict) = S::Vote::from_index(vote.verdict) {
-                    self.tally.subtract(verdict, vote.weight);
+                if let Some(verdict) = vote.verdict.read::<VoteOf<S>>() {
+                    self.tally.uncount(verdict, vote.weight);
                     self.trouble.subtract(verdict);
                 }
                 self.votes.uncount(at);
@@ -445,7 +444,7 @@ impl<S: Scenario> Object<S> {
 
     #[inline(always)]
     fn fresh_vote(&self, scenario: Judge<'_, S>, now_ms: i64) -> Decision<S::Verdict> {
-        match scenario.decide(&self.case(scenario, now_ms)) {
+        match scenario.decide_case(&self.case(scenario, now_ms)) {
             Decision::NoQuorum if !scenario.is_normal_without_votes() => Decision::NoQuorum,
             Decision::Verdict(verdict) => Decision::Verdict(verdict),
             _ if !self.votes.has_counted() => self.without_votes(&scenario),
@@ -480,9 +479,9 @@ impl<S: Scenario> Object<S> {
         if self.awaits_schema(scenario) {
             return Explanation::default();
         }
-        let fields = scenario.fields(object_id, &self.case(scenario, now_ms));
+        let fields = panics::catch(|| scenario.fields(object_id, &self.case(scenario, now_ms)));
         Explanation {
-            fields: (!fields.is_empty()).then_some(fields),
+            fields: fields.ok().filter(|fields| !fields.is_empty()),
             ..self.explain_verdict(scenario, now_ms)
         }
     }
@@ -528,7 +527,8 @@ impl<S: Scenario> Object<S> {
     #[inline]
     fn why(&self, current: &CurrentState, scenario: Judge<'_, S>, now_ms: i64) -> Option<String> {
         let verdict = current.verdict.and_then(verdict_at::<S::Verdict>);
-        let mut why = scenario.why(&self.case(scenario, now_ms), verdict);
+        let why = panics::catch(|| scenario.why(&self.case(scenario, now_ms), verdict));
+        let mut why = why.unwrap_or_default();
         if let Some(why) = &mut why {
             why.truncate(why.floor_char_boundary(MAX_WHY_BYTES));
         }
@@ -558,6 +558,7 @@ impl<S: Scenario> Object<S> {
             freshness_ms: scenario.freshness_ms(),
             votes: &self.votes,
             checks: self.checks.as_deref(),
+            has_trouble: !self.trouble.is_empty(),
             judge: scenario,
         }
     }
@@ -676,20 +677,21 @@ impl<S: Scenario> Object<S> {
             let fresh = self.votes.iter().filter(|vote| vote.counted);
             self.trouble.recount(
                 threshold,
-                fresh.filter_map(|vote| S::Vote::from_index(vote.verdict)),
+                fresh.filter_map(|vote| vote.verdict.read::<VoteOf<S>>()),
             );
         }
     }
 
-    /// Does the vote with this index report trouble? A vote that only another release knows does not.
-    pub(crate) fn is_trouble(&self, index: u8) -> bool {
-        S::Vote::from_index(index).is_some_and(|vote| self.trouble.threshold.is_reached_by(vote))
+    /// Does this vote report trouble? A vote that only another release knows does not.
+    pub(crate) fn is_trouble(&self, vote: StoredValue) -> bool {
+        let vote = vote.read::<VoteOf<S>>();
+        vote.is_some_and(|vote| self.trouble.threshold.is_reached_by(vote))
     }
 
     /// The vote of a check whose trouble has ended: the first normal verdict, or 0 for numbers.
-    pub(crate) fn normal_vote(&self) -> Option<u8> {
-        (0..=u8::MAX)
-            .find(|index| S::Vote::from_index(*index).is_some() && !self.is_trouble(*index))
+    pub(crate) fn normal_vote(&self) -> Option<StoredValue> {
+        let mut votes = (0..=u8::MAX).map(StoredValue::from);
+        votes.find(|vote| vote.read::<VoteOf<S>>().is_some() && !self.is_trouble(*vote))
     }
 }
 

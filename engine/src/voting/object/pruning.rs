@@ -2,7 +2,7 @@
 
 use super::{Object, VotePosition};
 use crate::voting::{
-    scenario::general::Scenario,
+    scenario::Scenario,
     votes::{MAX_VOTES_BYTES, StoredVote, expiry},
 };
 

@@ -14,18 +14,21 @@ use common::{
 use serde::de::DeserializeOwned;
 
 use super::{
-    CurrentState, Object, OverrideRow, events::EventAlarm, exclusions::Exclusions,
+    CurrentState, Object, OverrideRow,
+    events::EventAlarm,
+    exclusions::Exclusions,
     grace::GracePeriod,
+    numbers::{ExactNumbers, InRow},
 };
 use crate::{
     runtime::{store::OBJECT_LAYOUT, task::processor::Value},
     voting::{
         agents::changes::ChangeId,
         object::history::TransitionHistory,
-        scenario::general::{Scenario, VoteValue as _},
+        scenario::{Scenario, VoteOf},
         silences::SilenceSchedule,
         votes::{
-            Tally as _, Votes,
+            AnyTally as _, Votes,
             checks::Checks,
             first_report::{AlarmVotes, FirstAlarmReport},
             packed,
@@ -61,6 +64,8 @@ const CHANGE_SECTION: u8 = 4;
 const WINDOWS_SECTION: u8 = 5;
 /// The tag of the section with the [`EventAlarm`].
 const EVENT_ALARM_SECTION: u8 = 6;
+/// The tag of the section with the [`ExactNumbers`].
+const NUMBERS_SECTION: u8 = 7;
 /// Typical length of the head of a row, in bytes.
 const USUAL_HEAD_BYTES: usize = 32;
 
@@ -87,6 +92,7 @@ impl<S: Scenario> Value for Object<S> {
             || self.event_alarm.is_some()
             || self.copy_expiry_ms.is_some()
             || self.last_change != ChangeId::NONE
+            || self.has_exact_rate()
         {
             self.put_sections(out).unwrap_or_else(cannot);
         }
@@ -101,7 +107,11 @@ impl<S: Scenario> Value for Object<S> {
             out.push(CHECKS_LAYOUT);
             packed::put_bytes(out, &postcard::to_allocvec(checks).unwrap_or_else(cannot));
         }
-        let extras = (&self.acknowledgement, &self.silence, &self.evidence);
+        let extras = (
+            &self.acknowledgement,
+            &self.silence,
+            self.evidence.as_deref().map(InRow),
+        );
         let has_extras = !matches!(extras, (None, None, None));
         let first = self.trouble.first();
         let layout = match (
@@ -134,8 +144,9 @@ impl<S: Scenario> Value for Object<S> {
                 out.extend_from_slice(&first.at_ms.to_le_bytes());
                 packed::put(out, first.vote as usize);
             }
-            if let Some(incident) = &self.incident {
-                *out = postcard::to_extend(incident, std::mem::take(out)).unwrap_or_else(cannot);
+            if let Some(incident) = self.incident.as_deref() {
+                *out = postcard::to_extend(&InRow(incident), std::mem::take(out))
+                    .unwrap_or_else(cannot);
             }
         }
         if let Some(history) = &self.history {
@@ -161,13 +172,13 @@ impl<S: Scenario> Value for Object<S> {
             copy_expiry_ms,
             event_alarm,
         } = read(bytes)?;
-        let mut tally = S::Tally::default();
+        let mut tally = S::Tally::empty();
         let mut trouble = AlarmVotes::default();
         for vote in votes.iter().filter(|vote| vote.counted) {
             // A vote that another release has stored can have a verdict that this release does not know. It does not
             // count until the agent reports again.
-            if let Some(verdict) = S::Vote::from_index(vote.verdict) {
-                tally.add(verdict, vote.weight);
+            if let Some(verdict) = vote.verdict.read::<VoteOf<S>>() {
+                tally.count(verdict, vote.weight);
                 trouble.add(verdict);
             }
         }
@@ -205,7 +216,7 @@ impl<S: Scenario> Value for Object<S> {
         let history = self.history.as_ref();
         let history = history.map_or(0, |history| history.heap_bytes());
         self.votes.heap_bytes()
-            + self.tally.heap_bytes()
+            + self.tally.allocated_bytes()
             + history
             + self.incident_bytes()
             + self.checks_bytes()
@@ -260,6 +271,10 @@ impl<S: Scenario> Object<S> {
         if let Some(alarm) = &self.event_alarm {
             sections.push(EVENT_ALARM_SECTION);
             packed::put_bytes(&mut sections, &postcard::to_allocvec(alarm)?);
+        }
+        if let Some(numbers) = self.exact_numbers() {
+            sections.push(NUMBERS_SECTION);
+            packed::put_bytes(&mut sections, &postcard::to_allocvec(&numbers)?);
         }
         if !sections.is_empty() {
             out.push(SECTIONS_LAYOUT);
@@ -452,7 +467,14 @@ fn read_front(layout: u8, rest: &mut &[u8]) -> Result<Front, String> {
     };
     let extras = match layout {
         LAYOUT => Extras::default(),
-        _ => take(rest)?,
+        _ => {
+            let (acknowledgement, silence, evidence): (_, _, Option<InRow<Evidence>>) = take(rest)?;
+            (
+                acknowledgement,
+                silence,
+                evidence.map(|one| Box::new(one.0)),
+            )
+        }
     };
     let parts = match layout {
         LAYOUT_WITH_INCIDENT => take(rest)?,
@@ -479,6 +501,7 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     let windows = take_prefix(&mut sections, WINDOWS_SECTION)?;
     let event_alarm = take_prefix(&mut sections, EVENT_ALARM_SECTION)?;
     let event_alarm = event_alarm.map(|mut bytes| take(&mut bytes)).transpose()?;
+    let numbers = take_prefix(&mut sections, NUMBERS_SECTION)?;
     if let Some(tag) = sections.first() {
         return Err(format!(
             "section {tag} was written by another version of this service"
@@ -500,13 +523,13 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     } else {
         None
     };
-    Ok(ObjectRow {
+    let mut row = ObjectRow {
         head,
         override_,
         extras,
         first,
         incident: has_part(parts, HAS_INCIDENT)
-            .then(|| take(&mut rest))
+            .then(|| take(&mut rest).map(|InRow::<Incident>(open)| Box::new(open)))
             .transpose()?,
         history: has_part(parts, HAS_HISTORY)
             .then(|| TransitionHistory::decode(&mut rest))
@@ -519,7 +542,11 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
         last_change,
         copy_expiry_ms,
         event_alarm,
-    })
+    };
+    if let Some(mut bytes) = numbers {
+        take::<ExactNumbers>(&mut bytes)?.add_to(&mut row);
+    }
+    Ok(row)
 }
 
 #[inline(always)]

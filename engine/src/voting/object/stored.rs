@@ -24,7 +24,7 @@ pub struct AgentVote {
     pub observed_at_ms: i64,
     /// Sequence number of the report.
     pub sequence: i64,
-    /// What the agent has voted for: the index of a verdict in `Verdict::ALL`, or a number.
+    /// What the agent has voted for: the index of a verdict in `Verdict::ALL`, or a number in steps from 0 to 255.
     pub verdict: u8,
     /// Weight of the vote.
     pub weight: u32,
@@ -40,6 +40,8 @@ pub struct AgentVote {
 pub struct StoredCheck {
     /// Id of the agent.
     pub agent_id: String,
+    /// Id of the check; empty for the reports that name none.
+    pub id: String,
     /// Does the check report trouble that has not ended?
     pub is_open: bool,
     /// The report as it was sent, including its wire-format frame.
@@ -60,6 +62,7 @@ impl StoredCheck {
         let checks = checks.iter().flat_map(|checks| checks.iter());
         let stored = checks.map(|(agent_id, check)| Self {
             agent_id: agent_id.to_owned(),
+            id: check.id.clone(),
             is_open: check.is_trouble || check.has_enough_events(),
             report: check.report.clone(),
             events: check
@@ -162,7 +165,7 @@ fn agent_vote(vote: StoredVote<'_>) -> AgentVote {
         agent_id: String::from_utf8_lossy(vote.agent).into_owned(),
         observed_at_ms: vote.observed_at_ms,
         sequence: vote.sequence,
-        verdict: vote.verdict,
+        verdict: vote.verdict.index,
         weight: vote.weight,
         counted: vote.counted,
         report: vote.report.concat(),

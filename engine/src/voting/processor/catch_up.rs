@@ -17,7 +17,7 @@ use crate::{
     voting::{
         agents::changes::Suppressions,
         object::{Explanation, Object},
-        scenario::general::Scenario,
+        scenario::Scenario,
     },
 };
 

@@ -14,8 +14,8 @@ use crate::{
     },
     voting::{
         object::Object,
-        scenario::general::Scenario,
-        votes::{StoredVote, checks::AgentChecks},
+        scenario::Scenario,
+        votes::{StoredVote, checks::AgentChecks, first_report::TroubleThreshold},
     },
 };
 
@@ -85,7 +85,7 @@ impl Census {
     pub fn count_some<S: Scenario>(
         &mut self,
         store: &Store,
-        freshness_ms: i64,
+        scenario: &S,
         mut rows: usize,
     ) -> anyhow::Result<bool> {
         let Some(from) = self.next.take() else {
@@ -98,7 +98,10 @@ impl Census {
                 return false;
             }
             rows -= 1;
-            result = Object::<S>::decode(row).map(|object| self.add(&object, freshness_ms));
+            result = Object::<S>::decode(row).map(|mut object| {
+                object.set_threshold(TroubleThreshold::new(scenario.trouble_from()));
+                self.add(&object, scenario.freshness_ms());
+            });
             result.is_ok()
         })?;
         result.map_err(anyhow::Error::msg)?;

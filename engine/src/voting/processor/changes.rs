@@ -5,7 +5,7 @@ use common::schema::pattern::ParsedId;
 use crate::voting::{
     agents::changes::{Change, ChangeScope, Suppressions},
     object::{Object, has_exclusions, row::has_sections},
-    scenario::general::Scenario,
+    scenario::Scenario,
 };
 
 impl Suppressions {

@@ -16,8 +16,13 @@ use crate::{
     },
     voting::{
         object::{CheckApplied, CheckRefusal, MAX_AGENT_BYTES, Object, is_routine},
-        scenario::general::{Scenario, VoteValue as _},
-        votes::checks::{Check, Event, Events, MAX_CHECKS, SUSPICIOUS_AGE_MS, Validity, Window},
+        scenario::Scenario,
+        votes::{
+            StoredValue,
+            checks::{
+                Check, Event, Events, MAX_CHECKS, SUSPICIOUS_AGE_MS, Validity, Window, finding_id,
+            },
+        },
     },
 };
 
@@ -31,12 +36,15 @@ impl<S: Scenario> ScenarioProcessor<S> {
     ) -> Result<Option<CheckFields>, Rejected> {
         let record = report.record;
         let agent_id = report.opinion.agent_id;
-        let fields = self.codecs.checks.read(record.schema, record.datum)?;
+        let mut fields = self.codecs.checks.read(record.schema, record.datum)?;
         if let Err(why) = fields.validate(report.opinion.observed_at_ms) {
             return Err(Rejected::new(
                 Reason::Malformed,
                 format!("agent {agent_id}: {why}"),
             ));
+        }
+        if fields.check_id.is_none() {
+            fields.check_id = self.scenario.finding(report.decoded).map(finding_id);
         }
         let is_check = !fields.is_empty() || object.has_checks_of(agent_id.as_bytes());
         Ok(is_check.then_some(fields))
@@ -89,12 +97,13 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let opinion = report.opinion;
         let now_ms = update.now_ms;
         let is_trouble = self.threshold.is_reached_by(opinion.verdict);
+        let vote = StoredValue::of(opinion.verdict);
         let has_waited = update
             .clock
             .outages_at(now_ms)
             .any(|outage| now_ms - outage.end < SUSPICIOUS_AGE_MS.start);
         // A normal report is no event. It ends a check with events, as it ends any other check.
-        let events = if is_trouble || is_routine::<S>(opinion.verdict.to_index()) {
+        let events = if is_trouble || is_routine::<S>(vote) {
             self.event_of(report, &mut fields, now_ms)
         } else {
             None
@@ -103,7 +112,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             id: fields.check_id.unwrap_or_default(),
             observed_at_ms: opinion.observed_at_ms,
             sequence: opinion.sequence,
-            vote: opinion.verdict.to_index(),
+            vote,
             is_trouble,
             weight: opinion.weight,
             began_at_ms: fields.began_at_ms.filter(|_| events.is_none()),
@@ -268,7 +277,7 @@ fn too_many_checks(agent_id: &str) -> Rejected {
     Rejected::new(
         Reason::ObjectTooLarge,
         format!(
-            "agent {agent_id} already has {MAX_CHECKS} open checks for this object, which is the limit: use the same \
+            "agent {agent_id} already has {MAX_CHECKS} open checks or findings for this object, which is the limit: use the same \
              check_id for all reports of a check"
         ),
     )

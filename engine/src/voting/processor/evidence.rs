@@ -7,12 +7,12 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use common::{
     avro::{Schema, wire},
-    schema::{Evidence, urls::hide_queries},
+    schema::{Evidence, number::split_rate, urls::hide_queries},
 };
 
 use super::{Codecs, ScenarioProcessor};
 use crate::voting::{
-    scenario::general::{Scenario, VoteValue},
+    scenario::{Scenario, VoteOf},
     votes::{Measurement, StoredVote, Votes, first_report::TroubleThreshold},
 };
 
@@ -23,28 +23,17 @@ const MAX_KIND_BYTES: usize = 1_000;
 /// Initial size of the buffer for a report, in bytes. Most reports are shorter.
 const USUAL_REPORT_BYTES: usize = 256;
 
-/// A rate as a whole number; `None` if it is not a finite number.
-#[inline]
-#[allow(
-    clippy::cast_possible_truncation,
-    reason = "a float that is too large becomes the largest integer"
-)]
-pub(crate) fn whole(rate: Option<f64>) -> Option<i64> {
-    let rate = rate.filter(|rate| rate.is_finite());
-    rate.map(|rate| rate.round() as i64)
-}
-
 /// Replaces the evidence if the measured rate is higher. The kind is always the one that was reported with the highest
 /// rate.
 #[inline]
 pub(crate) fn raise(evidence: &mut Option<Box<Evidence>>, measured: Measurement<'_>) {
-    let rate = whole(measured.rate);
+    let rate = measured.rate.filter(|rate| rate.is_finite());
     if measured.kind.is_none() && rate.is_none() {
         return;
     }
     if evidence
         .as_ref()
-        .is_some_and(|known| known.peak_rate >= rate)
+        .is_some_and(|known| known.measured() >= rate)
     {
         return;
     }
@@ -52,13 +41,8 @@ pub(crate) fn raise(evidence: &mut Option<Box<Evidence>>, measured: Measurement<
     let kind = kind
         .as_deref()
         .map(|kind| &kind[..kind.floor_char_boundary(MAX_KIND_BYTES)]);
-    let known = evidence.get_or_insert_with(|| {
-        Box::new(Evidence {
-            kind: None,
-            peak_rate: None,
-        })
-    });
-    known.peak_rate = rate;
+    let known = evidence.get_or_insert_with(|| Box::new(Evidence::new(None, None)));
+    (known.peak_rate, known.exact_peak_rate) = split_rate(rate);
     if known.kind.as_deref() != kind {
         known.kind = kind.map(str::to_owned);
     }
@@ -76,7 +60,7 @@ impl KindTally {
         let kind = &kind[..kind.floor_char_boundary(MAX_KIND_BYTES)];
         let (reports, highest) = self.0.entry(kind.to_owned()).or_default();
         *reports += 1;
-        *highest = whole(measured.rate).max(*highest);
+        *highest = split_rate(measured.rate).0.max(*highest);
     }
 
     /// Of equally frequent kinds, the one with the highest measurement wins, as in the evidence.
@@ -103,7 +87,7 @@ impl<S: Scenario> Codecs<S> {
         votes: &Votes,
         found: impl FnMut(Measurement<'_>, i64),
     ) {
-        let threshold = TroubleThreshold(scenario.trouble_from());
+        let threshold = TroubleThreshold::new(scenario.trouble_from());
         self.measure_some_votes(scenario, votes, |vote| threshold.is_reached_by(vote), found);
     }
 
@@ -112,7 +96,7 @@ impl<S: Scenario> Codecs<S> {
         &self,
         scenario: &S,
         votes: &Votes,
-        is_wanted: impl Fn(S::Vote) -> bool,
+        is_wanted: impl Fn(VoteOf<S>) -> bool,
         mut found: impl FnMut(Measurement<'_>, i64),
     ) {
         self.read_votes(votes, is_wanted, |report, vote| {
@@ -121,10 +105,10 @@ impl<S: Scenario> Codecs<S> {
     }
 
     /// Passes each fresh vote that is wanted to `found`, with its report.
-    pub(super) fn read_votes<'v>(
+    fn read_votes<'v>(
         &self,
         votes: &'v Votes,
-        is_wanted: impl Fn(S::Vote) -> bool,
+        is_wanted: impl Fn(VoteOf<S>) -> bool,
         mut found: impl FnMut(&S::Read<'_>, &StoredVote<'v>),
     ) {
         let Some(registry) = &self.registry else {
@@ -133,7 +117,7 @@ impl<S: Scenario> Codecs<S> {
         let mut schema = None;
         let mut report = Vec::with_capacity(USUAL_REPORT_BYTES);
         for vote in votes.iter().filter(|vote| vote.counted) {
-            if !S::Vote::from_index(vote.verdict).is_some_and(&is_wanted) {
+            if !vote.verdict.read::<VoteOf<S>>().is_some_and(&is_wanted) {
                 continue;
             }
             report.clear();

@@ -9,7 +9,7 @@ use crate::{
     voting::{
         agents::signatures::refuse,
         object::{Object, has_incident, is_overridden, verdict_of_row},
-        scenario::general::Scenario,
+        scenario::{Scenario, VoteOf},
         votes::{Opinion, expiry},
     },
 };
@@ -71,7 +71,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
     pub(super) fn check_not_forgotten(
         &self,
         object: &Object<S>,
-        opinion: &Opinion<'_, S::Vote>,
+        opinion: &Opinion<'_, VoteOf<S>>,
         now_ms: i64,
     ) -> Result<(), Rejected> {
         let idle_ms =

@@ -9,16 +9,12 @@ use common::{
     },
 };
 
-use super::{
-    evidence::{self, whole},
-    findings::Findings,
-    update::ObjectUpdate,
-};
+use super::{evidence, findings::Findings, update::ObjectUpdate};
 use crate::{
     runtime::{store::hash_index::to_u32, task::epoch::Destination},
     voting::{
         object::{Object, VotePosition, verdict_at},
-        scenario::general::Scenario,
+        scenario::{Scenario, VoteOf},
         votes::{Measurement, Opinion, first_report::FirstAlarmReport},
     },
 };
@@ -30,17 +26,17 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         &self,
         object: &mut Object<S>,
         position: VotePosition,
-        opinion: &Opinion<'_, S::Vote>,
+        opinion: &Opinion<'_, VoteOf<S>>,
         measure: impl FnOnce() -> Measurement<'r>,
     ) {
         let at_ms = opinion.observed_at_ms;
         match &mut object.incident {
             Some(incident) if !incident.is_over(self.now_ms) => {
-                if !position.was_trouble::<S::Vote>(object.trouble.threshold) {
+                if !position.was_trouble::<VoteOf<S>>(object.trouble.threshold) {
                     incident.agree(opinion.agent_id);
                 }
                 let measured = measure();
-                incident.measure(measured.kind, whole(measured.rate), at_ms);
+                incident.measure(measured.kind, measured.rate, at_ms);
             }
             _ => object.trouble.begin(FirstAlarmReport {
                 at_ms,
@@ -61,26 +57,29 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         }
     }
 
-    /// Adds the [total](Scenario::total) of an object in trouble to its evidence and its incident. This reads all reports, so
+    /// Adds the [total](Scenario::total) of an object in trouble to its evidence and its incident. This reads all votes, so
     /// an object with very many agents is only sampled, unless it `is_published`.
     #[inline(always)]
     fn note_total(&self, object: &mut Object<S>, is_published: bool) {
-        /// The average number of stored reports that one new report may cause to be read.
+        /// The average number of stored votes that one new report may cause to be read.
         const READS: u64 = 32;
         let agents = object.votes.len() as u64;
-        let processor = self.processor;
         if agents > READS && !is_published && self.now_ms.unsigned_abs() % agents >= READS {
             return;
         }
-        let total = processor
-            .codecs
-            .total(&processor.scenario, object, self.now_ms);
+        let total = self.total(object);
         if total.is_some() && !object.is_normal() {
             evidence::raise(&mut object.evidence, Measurement::new(None, total));
             if let Some(incident) = &mut object.incident {
-                incident.measure(None, whole(total), self.now_ms);
+                incident.measure(None, total, self.now_ms);
             }
         }
+    }
+
+    #[inline(always)]
+    fn total(&self, object: &Object<S>) -> Option<f64> {
+        let total = object.total(self.processor.judge(), self.now_ms)?;
+        self.storable(Measurement::new(None, Some(total))).rate
     }
 
     /// Begins an incident, or moves the open one to its next phase. Finds the time at which it will be over.
@@ -161,12 +160,8 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         let began_ms = object.verdict_since_ms().unwrap_or(self.now_ms);
         let mut incident = Box::new(Incident::begin(self.key, verdict, severity, began_ms));
 
-        let total = self
-            .processor
-            .codecs
-            .total(&self.processor.scenario, object, self.now_ms);
-        let total = total.filter(|_| object.override_.is_none());
-        incident.measure(None, whole(total), self.now_ms);
+        let total = self.total(object).filter(|_| object.override_.is_none());
+        incident.measure(None, total, self.now_ms);
         list_agents(&mut incident, object, total.is_some(), began_ms);
         object.trouble.forget();
         if let Some(checks) = &mut object.checks {
@@ -175,11 +170,12 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         let mut evidence = None;
         self.processor
             .measure_votes(&object.votes, |measured, at_ms| {
-                incident.measure(measured.kind, whole(measured.rate), at_ms);
+                let measured = self.storable(measured);
+                incident.measure(measured.kind, measured.rate, at_ms);
                 evidence::raise(&mut evidence, measured);
             });
         if let Some(known) = object.evidence.as_ref().filter(|_| began_ms < self.now_ms) {
-            incident.measure(known.kind.as_deref(), known.peak_rate, began_ms);
+            incident.measure(known.kind.as_deref(), known.measured(), began_ms);
         }
         // This saves the published state from decoding the reports again.
         object.evidence = object.evidence.take().or(evidence);

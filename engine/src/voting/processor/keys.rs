@@ -10,7 +10,7 @@ use common::schema::{
 
 use crate::{
     runtime::task::processor::{Context, Failure, Reason, Rejected},
-    voting::{object::Object, scenario::general::Scenario},
+    voting::{object::Object, scenario::Scenario},
 };
 
 /// The key of a new object with this id.

@@ -1,6 +1,6 @@
 //! The processor that runs a scenario: it reads reports and commands, and publishes changes of the state.
 
-use std::{cell::Cell, sync::Arc};
+use std::{cell::Cell, collections::BTreeMap, sync::Arc};
 
 use common::{
     avro::{AvroError, Decoder, Encoder, registry::Registry},
@@ -14,7 +14,7 @@ use super::{
     },
     object::{Object, has_incident},
     processor::late::LateReports,
-    scenario::{general::Scenario, judge::Judge},
+    scenario::{Scenario, checked_opinion, judge::Judge},
 };
 use crate::{
     runtime::task::{
@@ -41,7 +41,6 @@ pub(crate) mod keys;
 pub mod late;
 mod mutes;
 mod new_rules;
-mod numbers;
 mod partition;
 mod reconcile;
 pub(super) mod repair;
@@ -203,7 +202,7 @@ impl<S: Scenario> Codecs<S> {
     ) -> Result<(String, String, i64), Rejected> {
         let mut scratch = Vec::new();
         let report = self.read(writer, datum, &mut scratch)?;
-        let opinion = scenario.opinion(&report);
+        let opinion = checked_opinion(scenario, &report);
         let opinion = opinion.map_err(|why| Rejected::new(Reason::Refused, why))?;
         Ok((
             opinion.object_id.to_owned(),
@@ -224,6 +223,8 @@ pub struct ScenarioProcessor<S: Scenario> {
     pub(crate) forget_after_ms: Option<i64>,
     rules: RulesId,
     pub(crate) threshold: TroubleThreshold,
+    /// From `--weight`, by agent.
+    weights: BTreeMap<String, u32>,
     /// See [`TaskProcessor::set_new_rules`].
     new_rules_ms: Option<i64>,
     /// An incident is over when its object has been normal for this time, in ms.
@@ -250,7 +251,8 @@ impl<S: Scenario> ScenarioProcessor<S> {
             forget_after_ms: scenario.forget_after_ms(),
             max_validity_ms: MAX_VALIDITY_MS,
             rules: RulesId::default(),
-            threshold: TroubleThreshold(scenario.trouble_from()),
+            threshold: TroubleThreshold::new(scenario.trouble_from()),
+            weights: BTreeMap::new(),
             new_rules_ms: None,
             scenario,
             codecs,
@@ -276,6 +278,13 @@ impl<S: Scenario> ScenarioProcessor<S> {
     #[must_use]
     pub fn with_source_topic(mut self, has_source_topic: bool) -> Self {
         self.has_source_topic = has_source_topic;
+        self
+    }
+
+    /// Sets the weights of agents. They apply to each vote that the scenario leaves at the weight 1.
+    #[must_use]
+    pub fn with_weights(mut self, weights: BTreeMap<String, u32>) -> Self {
+        self.weights = weights;
         self
     }
 
@@ -419,7 +428,7 @@ impl<S: Scenario> TaskProcessor for ScenarioProcessor<S> {
             return None;
         }
         let report = self.codecs.read(schema, datum, &mut scratch).ok()?;
-        let opinion = self.scenario.opinion(&report).ok()?;
+        let opinion = checked_opinion(&*self.scenario, &report).ok()?;
         Some(ProducerTime {
             at_ms: opinion.observed_at_ms,
             is_by_instance: reports::is_dated_by_the_api(&opinion),

@@ -3,7 +3,7 @@
 use common::schema::Cause;
 
 use super::{findings::Findings, update::ObjectUpdate};
-use crate::voting::{object::Object, scenario::general::Scenario};
+use crate::voting::{object::Object, scenario::Scenario};
 
 impl<S: Scenario> ObjectUpdate<'_, S> {
     /// Call this after a report was stored. Returns `true` if the votes of its agent do not count. The object then

@@ -8,7 +8,7 @@ use common::{process::panics, schema::Basis};
 use super::ScenarioProcessor;
 use crate::voting::{
     object::{CurrentState, Object, verdict_index},
-    scenario::{general::Scenario, judge::Judge},
+    scenario::{Scenario, judge::Judge},
 };
 
 /// Do the rules that took effect at `at_ms` give the object another verdict, or an earlier expiry?

@@ -23,7 +23,7 @@ use crate::{
             signatures::ReplayGuard,
         },
         object::Object,
-        scenario::general::Scenario,
+        scenario::Scenario,
     },
 };
 

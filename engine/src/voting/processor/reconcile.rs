@@ -3,9 +3,11 @@
 //! The votes and the verdict are those of the replay. The version, the open incident and what operators have set come from the
 //! published state, because the log may have lost the records that they follow from.
 
+use std::sync::LazyLock;
+
 use common::{
-    avro::wire,
-    schema::{Cause, Event, ObjectState, Verdict as _},
+    avro::{Schema, wire},
+    schema::{Cause, Event, ObjectState, STATE, Verdict as _, legacy::stored_forms},
 };
 
 use super::{ScenarioProcessor, findings::Findings, update::ObjectUpdate, view};
@@ -16,9 +18,12 @@ use crate::{
     },
     voting::{
         object::{CurrentState, Object, OverrideRow, history::TransitionHistory, verdict_index},
-        scenario::general::Scenario,
+        scenario::Scenario,
     },
 };
+
+static STORED_FORMS: LazyLock<Vec<Schema>> =
+    LazyLock::new(|| stored_forms(STATE).expect("a valid schema"));
 
 /// Publishes a transition if the verdict differs from the published one, or a tombstone if the object is gone.
 pub(super) fn reconcile<S: Scenario>(
@@ -72,7 +77,7 @@ pub(super) fn reconcile<S: Scenario>(
     Ok(())
 }
 
-/// `None` if the value is not a state. Without its schema, the value is read with that of this release.
+/// `None` if the value is not a state. Without its schema, the value is read with each form that a state can have.
 pub(super) fn decode<S: Scenario>(
     processor: &ScenarioProcessor<S>,
     value: &[u8],
@@ -81,8 +86,7 @@ pub(super) fn decode<S: Scenario>(
     let (id, datum) = wire::split(value).ok()?;
     let writer = codecs.registry.as_ref().and_then(|all| all.known(id));
     let read = writer.and_then(|writer| writer.read(datum).ok());
-    let own = codecs.state.schema();
-    read.or_else(|| ObjectState::completions(datum).find_map(|datum| own.read(&datum).ok()))
+    read.or_else(|| STORED_FORMS.iter().find_map(|form| form.read(datum).ok()))
 }
 
 /// Gives the object the override, the acknowledgement and the open incident of the published state.

@@ -17,8 +17,8 @@ use crate::{
         object::{
             CurrentState, Object, history::TransitionHistory, row::current_of_row, verdict_index,
         },
-        scenario::general::{Scenario, VoteValue as _},
-        votes::Opinion,
+        scenario::{Scenario, VoteOf},
+        votes::{Opinion, StoredValue},
     },
 };
 
@@ -91,7 +91,7 @@ pub(super) fn repair<S: Scenario>(
     });
     if let Some(state) = ahead {
         let object = entry.get_mut_or(Object::default);
-        adopt_votes(object, state);
+        adopt_votes(object, state, update.has_real_numbers);
         object
             .current
             .get_or_insert_with(|| reconcile::current_of::<S>(state));
@@ -116,7 +116,7 @@ pub(super) fn repair<S: Scenario>(
 /// Makes `state` the state of an object from a backup. The object keeps its own silences, so the caller must publish the
 /// result if they differ.
 pub(in crate::voting) fn adopt_state<S: Scenario>(object: &mut Object<S>, state: &ObjectState) {
-    adopt_votes(object, state);
+    adopt_votes(object, state, true);
     reconcile::adopt_notes(object, state, state.since_ms);
     let next = reconcile::current_of::<S>(state);
     TransitionHistory::add(&mut object.history, object.current.as_ref(), &next, None);
@@ -127,28 +127,19 @@ pub(in crate::voting) fn adopt_state<S: Scenario>(object: &mut Object<S>, state:
 }
 
 /// Takes over the votes whose reports Kafka has lost. Without them, the object would go back to an earlier verdict.
-fn adopt_votes<S: Scenario>(object: &mut Object<S>, state: &ObjectState) {
+fn adopt_votes<S: Scenario>(object: &mut Object<S>, state: &ObjectState, has_real_numbers: bool) {
     let is_normal = state.severity == Some(Severity::Normal);
     object.evidence = state.evidence.clone().filter(|_| !is_normal).map(Box::new);
     for vote in &state.votes {
-        if let Some(index) = vote_index::<S>(&vote.verdict) {
-            let opinion = Opinion::new("", &vote.agent_id, index, vote.observed_at_ms)
+        if let Some(value) = StoredValue::labelled::<VoteOf<S>>(&vote.verdict) {
+            let value = if has_real_numbers {
+                value
+            } else {
+                value.in_steps()
+            };
+            let opinion = Opinion::new("", &vote.agent_id, value, vote.observed_at_ms)
                 .with_weight(vote.weight.try_into().unwrap_or(1));
             object.recover_vote(&opinion.with_sequence(vote.sequence));
         }
     }
-}
-
-/// The vote with this label. A state has numbers as the agents sent them, so a number becomes the step below it.
-fn vote_index<S: Scenario>(label: &str) -> Option<u8> {
-    let mut labels =
-        (0..=u8::MAX).filter_map(|index| Some((index, S::Vote::from_index(index)?.label())));
-    if let Some((index, _)) = labels.clone().find(|(_, own)| own == label) {
-        return Some(index);
-    }
-    // A number belongs to the highest step that it reaches.
-    let number: f64 = label.parse().ok()?;
-    let (index, _) =
-        labels.rfind(|(_, step)| step.parse().is_ok_and(|step: f64| step <= number))?;
-    Some(index)
 }

@@ -2,7 +2,7 @@
 
 use common::{
     process::time::other_unit,
-    schema::{Cause, CheckFields, urls::hide_queries},
+    schema::{Capability, Cause, CheckFields, urls::hide_queries},
 };
 
 use super::{
@@ -17,8 +17,8 @@ use crate::{
     voting::{
         agents::signatures::count_signature_failure,
         object::{Object, VoteOutcome, VotePosition},
-        scenario::general::Scenario,
-        votes::{MAX_VOTES_BYTES, Opinion},
+        scenario::{Scenario, VoteOf, VoteValue as _, checked_opinion},
+        votes::{MAX_VOTES_BYTES, Opinion, StoredValue},
     },
 };
 
@@ -29,7 +29,7 @@ pub(super) struct AgentReport<'a, 'r, S: Scenario> {
     /// The fields of the scenario's Avro schema.
     pub(super) decoded: &'a S::Read<'r>,
     /// What the scenario reads in the fields: who votes for what, about which object.
-    pub(super) opinion: &'a Opinion<'a, S::Vote>,
+    pub(super) opinion: &'a Opinion<'a, VoteOf<S>>,
 }
 
 /// What a report means for its object.
@@ -67,10 +67,17 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let report = decoder.read::<S::Read<'_>>(record.schema, record.datum, &mut scratch);
         // The report is borrowed, because moving it out of the result would copy it.
         let report = report.as_ref().map_err(|e| Rejected::from(e.clone()))?;
-        let opinion = self.scenario.opinion(report);
+        let opinion = checked_opinion(&*self.scenario, report);
         let mut opinion = opinion.map_err(|why| Rejected::new(Reason::Refused, why))?;
         if opinion.observed_at_ms > context.now_ms {
             opinion.observed_at_ms = self.corrected_time_ms(&opinion, context.now_ms);
+        }
+        if !self.weights.is_empty() && opinion.weight == 1 {
+            opinion.weight = self.weights.get(opinion.agent_id).copied().unwrap_or(1);
+        }
+        if opinion.verdict.number().is_some() && !context.all_have(Capability::RealNumbers) {
+            let in_steps = StoredValue::of(opinion.verdict).in_steps();
+            opinion.verdict = in_steps.read().unwrap_or(opinion.verdict);
         }
         let report = AgentReport {
             record,
@@ -91,7 +98,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
     /// to blame, so the report counts from its arrival. A signed report keeps its time: otherwise each replayed copy of it
     /// would count as new.
     #[inline(always)]
-    fn corrected_time_ms(&self, opinion: &Opinion<'_, S::Vote>, now_ms: i64) -> i64 {
+    fn corrected_time_ms(&self, opinion: &Opinion<'_, VoteOf<S>>, now_ms: i64) -> i64 {
         let is_ahead = opinion.observed_at_ms > self.latest_ms(now_ms);
         if is_ahead && self.keys.is_none() && is_dated_by_the_api(opinion) {
             now_ms
@@ -184,9 +191,10 @@ impl<S: Scenario> ScenarioProcessor<S> {
         }
         // The fields of a check are not in the scenario's own schema. A report without them can still be about the
         // agent's unnamed check.
-        if (!self.codecs.report.is_same(report.record.schema) || object.checks.is_some())
-            && let Some(fields) = self.check_fields(report, object)?
-        {
+        let may_be_check = !self.codecs.report.is_same(report.record.schema)
+            || object.checks.is_some()
+            || self.scenario.finding(report.decoded).is_some();
+        if may_be_check && let Some(fields) = self.check_fields(report, object)? {
             return Ok(Placement::Check(fields));
         }
         let position = match object.check(opinion) {
@@ -270,7 +278,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
     #[inline(always)]
     pub(super) fn note_heard(
         &self,
-        opinion: &Opinion<'_, S::Vote>,
+        opinion: &Opinion<'_, VoteOf<S>>,
         is_fresh: bool,
         now_ms: i64,
         renewal_ms: impl FnOnce() -> Option<i64>,
@@ -295,15 +303,11 @@ impl<S: Scenario> ScenarioProcessor<S> {
         position: VotePosition,
         report: &AgentReport<'_, '_, S>,
     ) {
+        let measure = || update.storable(self.scenario.measurement(report.decoded));
         if !object.is_normal() {
-            evidence::raise(
-                &mut object.evidence,
-                self.scenario.measurement(report.decoded),
-            );
+            evidence::raise(&mut object.evidence, measure());
         }
-        update.note_trouble(object, position, report.opinion, || {
-            self.scenario.measurement(report.decoded)
-        });
+        update.note_trouble(object, position, report.opinion, measure);
     }
 
     /// Counts a report that is too old for a vote, and notes its agent for the API.
@@ -312,7 +316,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         &self,
         update: &mut ObjectUpdate<'_, S>,
         object: Option<&Object<S>>,
-        opinion: &Opinion<'_, S::Vote>,
+        opinion: &Opinion<'_, VoteOf<S>>,
     ) {
         let now_ms = update.now_ms;
         let is_copy = update.is_copy;
@@ -352,7 +356,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
     fn note_trouble_in_backlog(
         &self,
         object: &Object<S>,
-        opinion: &Opinion<'_, S::Vote>,
+        opinion: &Opinion<'_, VoteOf<S>>,
         update: &ObjectUpdate<'_, S>,
     ) {
         let Some(activity) = self.activity.as_ref().filter(|_| self.has_source_topic) else {
@@ -374,7 +378,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
     }
 
     /// Logs at most one late report a minute that reports trouble, and one that does not.
-    fn warn_of_late(&self, opinion: &Opinion<'_, S::Vote>, is_copy: bool, now_ms: i64) {
+    fn warn_of_late(&self, opinion: &Opinion<'_, VoteOf<S>>, is_copy: bool, now_ms: i64) {
         // Late reports that say "normal" must not hide the warning about late trouble.
         let is_trouble = self.threshold.is_reached_by(opinion.verdict);
         let warns_again_ms = &self.warns_again_ms[usize::from(is_trouble)];

@@ -13,7 +13,7 @@ use crate::{
     runtime::task::processor::Value as _,
     voting::{
         object::{Object, verdict_at, verdict_of_row},
-        scenario::{general::Scenario, judge::Judge},
+        scenario::{Scenario, VoteOf, judge::Judge},
     },
 };
 
@@ -69,7 +69,7 @@ impl Routine {
         codecs.measure_some_votes(
             scenario,
             &object.votes,
-            |vote: S::Vote| vote.label() == state.verdict,
+            |vote: VoteOf<S>| vote.label() == state.verdict,
             |measured, _| {
                 kind = kind.take().or(measured
                     .kind

@@ -9,7 +9,7 @@ use common::schema::Cause;
 use super::{findings::Findings, update::ObjectUpdate};
 use crate::voting::{
     object::{Object, history::HistoryCommand},
-    scenario::general::Scenario,
+    scenario::Scenario,
 };
 
 impl<S: Scenario> ObjectUpdate<'_, S> {

@@ -3,13 +3,13 @@
 //! [`ObjectUpdate::finish`] lists the steps. The step of a feature is in that feature's file, such as `expiry.rs`, `mutes.rs` or
 //! `incidents.rs`, and returns its [`Findings`].
 
-use common::schema::Cause;
+use common::schema::{Capability, Cause, number::split_rate};
 
 use super::{
     ScenarioProcessor, evidence,
     findings::Findings,
     incidents::ends_silent_incident,
-    view::{self, FreshVotes, QuotedVotes},
+    view::{self, FreshVotes},
 };
 use crate::{
     runtime::task::{
@@ -18,7 +18,7 @@ use crate::{
     voting::{
         agents::changes::Suppressions,
         object::{Explanation, Object, history::HistoryCommand},
-        scenario::general::Scenario,
+        scenario::{Measurement, Scenario},
     },
 };
 
@@ -33,6 +33,8 @@ pub(crate) struct ObjectUpdate<'a, S: Scenario> {
     pub(crate) command: Option<HistoryCommand>,
     /// Is the change a report that was forwarded from another partition?
     pub(crate) is_copy: bool,
+    /// Can all instances read rows with real numbers?
+    pub(super) has_real_numbers: bool,
     pub(crate) clock: &'a LogClock,
     pub(super) timers: &'a mut Timers,
     pub(crate) outputs: &'a mut Outputs,
@@ -53,6 +55,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             suppressions: processor.partition.present(),
             command: None,
             is_copy: false,
+            has_real_numbers: context.all_have(Capability::RealNumbers),
             clock: context.clock,
             timers: &mut *context.timers,
             outputs: &mut *context.outputs,
@@ -63,6 +66,15 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
     /// The key as text. The task has refused keys that are not UTF-8.
     pub(crate) fn object_id(&self) -> &'a str {
         str::from_utf8(self.key).unwrap_or_default()
+    }
+
+    /// A measurement as the object may store it.
+    #[inline(always)]
+    pub(super) fn storable<'r>(&self, mut measured: Measurement<'r>) -> Measurement<'r> {
+        if !self.has_real_numbers {
+            measured.rate = split_rate(measured.rate).0.map(|whole| whole as f64);
+        }
+        measured
     }
 
     /// Completes the change. `found` begins with what the caller knows, such as the expiry of a new vote or override.
@@ -138,7 +150,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         let is_normal = object.is_normal();
         if object.evidence.is_none() && !is_normal {
             self.processor.measure_votes(&object.votes, |measured, _| {
-                evidence::raise(&mut object.evidence, measured);
+                evidence::raise(&mut object.evidence, self.storable(measured));
             });
         }
         let why = object.explain(self.processor.judge(), self.object_id(), self.now_ms);
@@ -158,14 +170,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         let object_id = self.object_id();
         self.outputs.emit_with(self.key, |out| {
             codecs.state.put_header(out);
-            if S::vote_field().is_none() {
-                view::put_state(out, object_id, current, object, why, &FreshVotes(object));
-                return;
-            }
-            let mut state = view::to_state(object_id, current, object, why);
-            codecs.quote(&self.processor.scenario, &object.votes, &mut state.votes);
-            let votes = QuotedVotes(&state.votes);
-            view::put_state(out, object_id, current, object, why, &votes);
+            view::put_state(out, object_id, current, object, why, &FreshVotes(object));
         });
     }
 }

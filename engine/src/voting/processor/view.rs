@@ -27,11 +27,8 @@ use crate::{
             class_of_row, has_incident, history::TransitionHistory, is_overridden, split_class,
             verdict_at, verdict_index, verdict_of_row,
         },
-        scenario::{
-            general::{Scenario, VoteValue},
-            judge::Judge,
-        },
-        votes::{Measurement, Opinion, first_report::TroubleThreshold},
+        scenario::{Scenario, VoteOf, VoteValue, judge::Judge},
+        votes::{Measurement, Opinion, StoredValue, first_report::TroubleThreshold},
     },
 };
 
@@ -116,9 +113,7 @@ fn state_of<S: Scenario>(
 ) -> Option<ObjectState> {
     let current = object.current.as_ref()?;
     let explanation = object.explain(codecs.judge(scenario), object_id, now_ms);
-    let mut state = to_state(object_id, current, object, &explanation);
-    codecs.quote(scenario, &object.votes, &mut state.votes);
-    Some(state)
+    Some(to_state(object_id, current, object, &explanation))
 }
 
 /// Is the object in a stored row anything but plainly normal? That holds if its verdict is not normal, if it has an
@@ -139,19 +134,25 @@ pub fn may_be_in_trouble<S: Scenario>(row: &[u8]) -> bool {
 }
 
 /// An object that is in trouble, with what its agents report now.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Alarm {
     /// Id of the object.
     pub object_id: String,
     /// The version of its state.
     pub version: i64,
-    /// The highest rate in the fresh reports of trouble, or their sum if the scenario adds them up.
+    /// The highest rate in the fresh reports of trouble, or their sum if the scenario adds them up. It is rounded to a whole number.
     pub rate: Option<i64>,
+    /// That rate, if it is not a whole number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exact_rate: Option<f64>,
     /// The kind of trouble in the report with that rate. If the scenario measures something else, such as a latency, the
     /// kind that most of these reports give.
     pub kind: Option<String>,
-    /// The highest rate of the open incident.
+    /// The highest rate of the open incident, rounded to a whole number.
     pub peak_rate: Option<i64>,
+    /// That rate, if it is not a whole number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exact_peak_rate: Option<f64>,
     /// The alarm that the votes would decide, if an operator has set a normal verdict instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overruled: Option<String>,
@@ -159,6 +160,9 @@ pub struct Alarm {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<ObjectState>,
 }
+
+/// A rate is never NaN.
+impl Eq for Alarm {}
 
 /// The present trouble of the object in a stored row. `None` unless the object has an alarm, an open incident, or an
 /// override that hides an alarm. Most other rows are not decoded.
@@ -196,12 +200,13 @@ pub fn alarm<S: Scenario>(
         kinds.add(measured);
         evidence::raise(&mut highest, measured);
     });
-    let total = codecs
-        .total(scenario, &object, now_ms)
+    let total = object
+        .total(judge, now_ms)
         .filter(|_| object.votes.has_counted());
     evidence::raise(&mut highest, Measurement::new(None, total));
     let peak = object.incident.as_ref().and_then(|open| open.peak.as_ref());
     let rate = highest.as_ref().and_then(|highest| highest.peak_rate);
+    let exact_rate = highest.as_ref().and_then(|highest| highest.exact_peak_rate);
     // The strongest attack matters most, but the slowest monitor does not know the cause best.
     let kind = match rate {
         Some(_) if S::unit() == PER_SECOND => highest.and_then(|highest| highest.kind),
@@ -211,8 +216,10 @@ pub fn alarm<S: Scenario>(
         object_id: object_id.to_owned(),
         version: current.version,
         rate,
+        exact_rate,
         kind,
         peak_rate: peak.and_then(|peak| peak.rate),
+        exact_peak_rate: peak.and_then(|peak| peak.exact_rate),
         overruled: is_overruled.then(|| name::<S>(voted).to_owned()),
         state: match has_alarm {
             true => None,
@@ -346,18 +353,22 @@ pub fn agents_needed<S: Scenario>(
     Ok(needed)
 }
 
-/// The smallest number of agents with the weight 1 that can raise an alarm about a new object. `None` if 100 are too few, for
-/// example because the scenario also needs time.
-pub fn fewest_agents_for_alarm<S: Scenario>(scenario: &S, now_ms: i64) -> Option<usize> {
-    agents_for_alarm(scenario, &[], now_ms)
-}
-
-/// Like [`fewest_agents_for_alarm`], if the first agents that vote have these `weights`. A routine verdict, such as a ban, counts
-/// as an alarm.
+/// The fewest agents that can raise an alarm about a new object. The first agents that vote have these `weights`, and further
+/// ones the weight 1. A routine verdict, such as a ban, counts as an alarm. `None` unless the scenario states the number, or up to
+/// 100 imagined votes raise an alarm. They have no reports, and no time passes.
 pub fn agents_for_alarm<S: Scenario>(scenario: &S, weights: &[u32], now_ms: i64) -> Option<usize> {
+    /// A number that is higher than any threshold.
+    const HUGE: f64 = 1e18;
+    if let Some(stated) = scenario.agents_for_alarm() {
+        return Some(stated);
+    }
     let mut fewest = None;
     // High votes are usually the most serious ones. Each later vote is only tried with fewer agents.
-    for value in (0..=u8::MAX).rev().filter_map(S::Vote::from_index) {
+    let listed = (0..=u8::MAX).rev().filter_map(VoteOf::<S>::from_index);
+    let huge = [HUGE, -HUGE]
+        .into_iter()
+        .filter_map(VoteOf::<S>::from_number);
+    for value in huge.chain(listed) {
         let mut object = Object::<S>::default();
         for count in 1..fewest.unwrap_or(MAX_VOTES as usize + 1) {
             let agent_id = format!("\u{1}{count}");
@@ -379,11 +390,11 @@ fn has_routine_verdict<S: Scenario>(object: &Object<S>) -> bool {
 }
 
 /// The verdicts for which votes can be imagined, each with its index and as a vote. An imagined vote has no report.
-fn votable<S: Scenario>() -> impl Iterator<Item = (S::Verdict, u8, S::Vote)> {
+fn votable<S: Scenario>() -> impl Iterator<Item = (S::Verdict, u8, VoteOf<S>)> {
     let verdicts = S::Verdict::all().iter().filter(|_| !S::READS_REPORTS);
     verdicts.filter_map(|verdict| {
         let index = verdict_index(*verdict);
-        let vote = S::Vote::from_index(index).filter(|vote| vote.label() == verdict.name())?;
+        let vote = VoteOf::<S>::from_index(index).filter(|vote| vote.label() == verdict.name())?;
         Some((*verdict, index, vote))
     })
 }
@@ -396,7 +407,7 @@ fn has_verdict<S: Scenario>(object: &Object<S>, index: u8) -> bool {
 fn try_vote<S: Scenario>(
     object: &mut Object<S>,
     scenario: &S,
-    vote: &Opinion<'_, S::Vote>,
+    vote: &Opinion<'_, VoteOf<S>>,
     now_ms: i64,
 ) {
     if let VoteOutcome::Newer(position) = object.check(vote) {
@@ -445,8 +456,8 @@ pub fn digest<S: Scenario>(
 
 /// Does the stored vote with this index report trouble?
 pub fn is_trouble<S: Scenario>(scenario: &S, vote: u8) -> bool {
-    let threshold = TroubleThreshold(scenario.trouble_from());
-    S::Vote::from_index(vote).is_some_and(|vote| threshold.is_reached_by(vote))
+    let threshold = TroubleThreshold::new(scenario.trouble_from());
+    VoteOf::<S>::from_index(vote).is_some_and(|vote| threshold.is_reached_by(vote))
 }
 
 /// Is this verdict an alarm, or routine?
@@ -501,8 +512,8 @@ pub(crate) fn name<S: Scenario>(index: Option<u8>) -> &'static str {
 }
 
 /// What an agent has voted for, as text.
-pub(super) fn vote_label<S: Scenario>(index: u8) -> Cow<'static, str> {
-    let value = S::Vote::from_index(index);
+pub(super) fn vote_label<S: Scenario>(vote: StoredValue) -> Cow<'static, str> {
+    let value = vote.read::<VoteOf<S>>();
     value.map_or(UNDETERMINED.into(), VoteValue::label)
 }
 
@@ -577,25 +588,6 @@ impl<S: Scenario> Put for FreshVotes<'_, S> {
         }
         // An empty block ends the array.
         if counted > 0 {
-            put::length(out, 0);
-        }
-    }
-}
-
-/// The votes of a state that has the numbers as the agents sent them.
-pub(super) struct QuotedVotes<'v>(pub(super) &'v [Vote]);
-
-impl Put for QuotedVotes<'_> {
-    fn put(&self, out: &mut Vec<u8>) {
-        put::length(out, self.0.len());
-        for vote in self.0 {
-            put::text(out, vote.agent_id.as_bytes());
-            put::text(out, vote.verdict.as_bytes());
-            [vote.weight, vote.observed_at_ms, vote.sequence]
-                .into_iter()
-                .for_each(|number| put::long(out, number));
-        }
-        if !self.0.is_empty() {
             put::length(out, 0);
         }
     }

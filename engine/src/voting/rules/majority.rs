@@ -16,14 +16,14 @@
 //! assert_eq!(rules.decide(&tally), Decision::Verdict(Site::Down));
 //! ```
 
-use std::{collections::BTreeMap, marker::PhantomData, time::Duration};
+use std::{marker::PhantomData, ops::Deref, time::Duration};
 
 use smallvec::SmallVec;
 
 pub use super::{edges::EdgeRules, k_of_n::KOfN};
 use common::schema::{Verdict, VoteValue as _};
 
-use crate::voting::votes::{Decision, Opinion, Tally};
+use crate::voting::votes::{AnyTally, Decision, Opinion, Tally};
 
 /// The rules of a majority vote.
 #[derive(Debug, Clone, clap::Args)]
@@ -167,6 +167,38 @@ impl<V: Verdict> Tally<V> for Count<V> {
     }
 }
 
+/// A [`Count`] for a scenario whose agents vote for the values of `W`, which are not its verdicts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CountOf<W>(Count<W>);
+
+impl<W> Deref for CountOf<W> {
+    type Target = Count<W>;
+
+    fn deref(&self) -> &Count<W> {
+        &self.0
+    }
+}
+
+impl<V, W: Verdict> AnyTally<V> for CountOf<W> {
+    type Vote = W;
+
+    fn empty() -> Self {
+        Self(Count::default())
+    }
+
+    fn count(&mut self, vote: W, weight: u32) {
+        self.0.add(vote, weight);
+    }
+
+    fn uncount(&mut self, vote: W, weight: u32) {
+        self.0.subtract(vote, weight);
+    }
+
+    fn allocated_bytes(&self) -> usize {
+        self.0.heap_bytes()
+    }
+}
+
 /// Parses a value of `--weight`.
 ///
 /// # Errors
@@ -178,16 +210,4 @@ pub fn parse_weight(text: &str) -> Result<(String, u32), String> {
         .parse()
         .map_err(|e| format!("weight {weight:?}: {e}"))?;
     Ok((agent.to_owned(), weight))
-}
-
-/// The weights in flags such as `weight=waf-1=3`. These show them for any scenario whose rules contain [`Rules`].
-#[doc(hidden)]
-pub fn weights_in<'f>(flags: impl Iterator<Item = &'f str>) -> BTreeMap<String, u32> {
-    let mut weights = BTreeMap::new();
-    let values = flags.filter_map(|flag| flag.strip_prefix("weight="));
-    for (agent_id, weight) in values.flat_map(parse_weight) {
-        // As in `Rules::weight_of`, the first one counts.
-        weights.entry(agent_id).or_insert(weight);
-    }
-    weights
 }

@@ -4,8 +4,8 @@ use std::ops::Deref;
 
 use common::avro::{Decoder, registry::Registry, wire};
 
-use super::general::{Scenario, VoteValue as _};
-use crate::voting::votes::StoredVote;
+use super::{Scenario, checked_opinion};
+use crate::voting::votes::{StoredValue, StoredVote};
 
 /// What decides about an object. It can be used like the scenario itself.
 pub(crate) struct Judge<'a, S: Scenario> {
@@ -57,11 +57,10 @@ impl<'a, S: Scenario> Judge<'a, S> {
         }
     }
 
-    /// The report of a vote; `None` if it has none, or if that does not fit the scenario's type.
-    pub(super) fn report_of(self, vote: &StoredVote<'_>) -> Option<S::Report> {
+    /// Decodes a stored report; `None` if it is empty, or does not fit the scenario's type.
+    pub(super) fn decode(self, report: &[u8]) -> Option<S::Report> {
         let (decoder, registry) = self.reader?;
-        let value = vote.report.concat();
-        let (id, datum) = wire::split(&value).ok()?;
+        let (id, datum) = wire::split(report).ok()?;
         decoder.decode(&*registry.known(id)?, datum).ok()
     }
 
@@ -75,9 +74,11 @@ impl<'a, S: Scenario> Judge<'a, S> {
             let report = decoder
                 .read(&*registry.known(id)?, datum, &mut scratch)
                 .ok()?;
-            Some(self.scenario.opinion(&report).ok()?.verdict.to_index())
+            Some(StoredValue::of(
+                checked_opinion(self.scenario, &report).ok()?.verdict,
+            ))
         };
-        reported() == Some(vote.verdict)
+        reported().is_some_and(|sent| [sent, sent.in_steps()].contains(&vote.verdict))
     }
 
     /// Would the scenario miss the report of this vote, only because its schema was not looked up yet?

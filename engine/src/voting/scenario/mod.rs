@@ -8,11 +8,12 @@
 //! |---|---|
 //! | the number of votes for each verdict | [`Scenario::decide`], with [`majority`] |
 //! | who has voted, the previous verdict, or the time | [`Scenario::decide_case`] |
-//! | other fields of the reports, such as a region | [`Case::reports`], with [`Scenario::READS_REPORTS`] |
+//! | other fields of the reports, such as a region | [`Case::findings`] or [`Case::reports`], with [`Scenario::READS_REPORTS`] |
+//! | several findings of one agent | [`Scenario::finding`] |
 //! | fields of your own in each state | [`Scenario::fields`] |
 //! | agents that report only trouble | [`Scenario::is_normal_without_votes`] |
 //! | objects that come and go | [`Scenario::forget_after_ms`] |
-//! | votes that are numbers | [`general::Scenario`] |
+//! | votes that are numbers | `type Tally = `[`Histogram`], which has an example |
 //!
 //! # Example
 //!
@@ -62,14 +63,10 @@
 //!         self.0.freshness_ms()
 //!     }
 //!
-//!     fn decide(&self, tally: &Self::Tally) -> Decision<Host> {
-//!         self.0.decide(tally)
-//!     }
-//!
 //!     fn decide_case(&self, case: &Case<'_, Self>) -> Decision<Host> {
 //!         let has_voted = |kind| case.votes_by_agent().any(|vote| vote.agent_id.starts_with(kind));
 //!         if has_voted("edr-") && has_voted("ids-") {
-//!             self.decide(case.tally)
+//!             self.0.decide(case.tally)
 //!         } else if case.tally.votes() > 0 {
 //!             Decision::Verdict(Host::Clean)
 //!         } else {
@@ -111,30 +108,36 @@ use common::schema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub mod address;
-pub mod general;
+mod case;
 pub(crate) mod judge;
 mod meaning;
+mod shared_flags;
 mod verdicts;
 pub(crate) mod vocabulary;
 
 #[doc(inline)]
 pub use super::{
-    rules::{histogram, majority},
-    votes::{Decision, Measurement, Opinion, Tally},
+    rules::{histogram::Histogram, majority},
+    votes::{AnyTally, Decision, Measurement, Opinion, Tally},
 };
+pub use case::{Case, FreshVote, NamedVote, Previous};
 #[doc(inline)]
-pub use common::schema::{FieldValue, Fields, Severity, Verdict};
-#[doc(inline)]
-pub use general::Case;
+pub use common::schema::{FieldValue, Fields, Severity, Verdict, VoteValue};
 use meaning::default_meaning;
+#[doc(hidden)]
+pub use shared_flags::SharedFlags;
 
-/// Implement this trait to create a shared-state service.
-pub trait Scenario: Send + Sync + 'static {
+/// What the agents of a scenario vote for. Its tally decides that: `f64` with a [`Histogram`], and otherwise usually its verdicts.
+pub type VoteOf<S> = <<S as Scenario>::Tally as AnyTally<<S as Scenario>::Verdict>>::Vote;
+
+/// Implement this trait to create a shared-state service. Besides the required items, it needs either [`Self::decide`] or
+/// [`Self::decide_case`].
+pub trait Scenario: Sized + Send + Sync + 'static {
     /// Default application id. It is also the field `scenario` of each published state.
     const NAME: &'static str;
     /// Avro schema of [`Self::Report`].
     const REPORT_SCHEMA: &'static str;
-    /// Set this to use [`Case::reports`]. A partition then waits for the schemas of its stored reports before it decides
+    /// Set this to use [`Case::findings`] or [`Case::reports`]. A partition then waits for the schemas of its stored reports before it decides
     /// anything, even if the registry is down.
     const READS_REPORTS: bool = false;
     /// The report of one agent about one object.
@@ -145,15 +148,16 @@ pub trait Scenario: Send + Sync + 'static {
     type Read<'r>: Deserialize<'r>;
     /// The possible verdicts about an object.
     type Verdict: Verdict;
-    /// A running count of the fresh votes of an object.
-    type Tally: Tally<Self::Verdict>;
+    /// A running count of the fresh votes of an object: [`majority::Count`] if agents vote for verdicts, and [`Histogram`] if
+    /// they report numbers.
+    type Tally: AnyTally<Self::Verdict>;
     /// The rules, which are configured with command-line flags.
     type Rules: clap::Args + Clone + std::fmt::Debug + Send + Sync;
 
     /// Creates the scenario with these rules.
     fn new(rules: Self::Rules) -> Self;
 
-    /// Validates the rules. Returns one sentence for each mistake.
+    /// Validates your own flags. Returns one sentence for each mistake. The service validates those of [`majority`] itself.
     fn check(_rules: &Self::Rules) -> Vec<String> {
         Vec::new()
     }
@@ -186,14 +190,45 @@ pub trait Scenario: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Extracts the vote from a report.
-    fn opinion<'r>(&self, report: &'r Self::Read<'_>) -> Opinion<'r, Self::Verdict>;
+    /// Checks that an object may have a verdict. If not, its reports become dead letters, it gets no override, and it is left out
+    /// of the list for firewalls. By default, all objects may.
+    ///
+    /// # Errors
+    /// Says what is wrong with the object.
+    fn check_object(&self, _object_id: &str) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Extracts the vote from a report. A vote with the weight 1 gets the weight that `--weight` gives its agent.
+    fn opinion<'r>(&self, report: &'r Self::Read<'_>) -> Opinion<'r, VoteOf<Self>>;
+
+    /// Names what a report is about, such as `port scan`, if an agent can have several findings at once. The report then replaces
+    /// only the agent's earlier report with this name, and [`Case::findings`] has all that are current. The agent still has one
+    /// vote: that of its most serious finding. A normal report ends the finding that it names, or all if it names none.
+    ///
+    /// Only the first 200 bytes are used, and an agent can have 100 findings about an object. A report with a `check_id` has that
+    /// name instead. By default, each report replaces the agent's previous one.
+    fn finding<'r>(&self, _report: &'r Self::Read<'_>) -> Option<&'r str> {
+        None
+    }
+
+    /// If votes are numbers: the smallest one that reports trouble. Incidents list only the agents with such a vote, and only their
+    /// measurements count. By default, each number except 0 reports trouble.
+    fn trouble_from(&self) -> Option<f64> {
+        None
+    }
 
     /// What the agent measured, according to its report. While the verdict of an object is not normal, its states
     /// include the highest measured rate. Reports that vote for a normal verdict do not count for that. By default,
     /// reports measure nothing.
     fn measurement<'r>(&self, _report: &'r Self::Read<'_>) -> Measurement<'r> {
         Measurement::default()
+    }
+
+    /// The measurement of a whole object, if each agent measures only a part, such as its share of the requests. It is the
+    /// peak of an incident, in which all agents with a vote take part.
+    fn total(&self, _case: &Case<'_, Self>) -> Option<f64> {
+        None
     }
 
     /// The unit of [`Measurement::rate`], such as `ms`. By default, it is per second.
@@ -205,41 +240,34 @@ pub trait Scenario: Send + Sync + 'static {
     /// How long a vote counts after its observation, in ms.
     fn freshness_ms(&self) -> i64;
 
-    /// Decides the state from the fresh votes.
-    fn decide(&self, tally: &Self::Tally) -> Decision<Self::Verdict>;
+    /// Decides the state from the fresh votes. A scenario with neither this nor [`Self::decide_case`] does not build.
+    fn decide(&self, _tally: &Self::Tally) -> Decision<Self::Verdict> {
+        const { panic!("a scenario must implement `decide` or `decide_case`") }
+    }
 
-    /// Decides the state with more knowledge than the tally, such as [who has voted](Case::votes_by_agent) or the previous verdict. By default, calls
-    /// [`Self::decide`], which the engine does not call directly.
-    fn decide_case(&self, case: &Case<'_, Self>) -> Decision<Self::Verdict>
-    where
-        Self: Sized,
-    {
+    /// Decides the state with more knowledge than the tally, such as [who has voted](Case::votes_by_agent) or the previous verdict.
+    /// Implement it instead of [`Self::decide`].
+    fn decide_case(&self, case: &Case<'_, Self>) -> Decision<Self::Verdict> {
         self.decide(case.tally)
     }
 
     /// Says in a few words why the votes have this result, for the API, the page and mails. `verdict` is `None` if the
     /// state is undetermined. Called when a state is published or read, and not for each report. Only the first 200 bytes
-    /// are used.
-    fn why(&self, _case: &Case<'_, Self>, _verdict: Option<Self::Verdict>) -> Option<String>
-    where
-        Self: Sized,
-    {
+    /// are used. If it panics, the state has no such text.
+    fn why(&self, _case: &Case<'_, Self>, _verdict: Option<Self::Verdict>) -> Option<String> {
         None
     }
 
     /// Fields of your own for the state of an object, such as the team that owns it. They reach the states topic, the API, the
     /// page and all messages. Like [`Self::why`], this is called when a state is published or read, and a change of the
-    /// result is not a transition.
-    fn fields(&self, _object_id: &str, _case: &Case<'_, Self>) -> Fields
-    where
-        Self: Sized,
-    {
+    /// result is not a transition. If it panics, the state has no fields.
+    fn fields(&self, _object_id: &str, _case: &Case<'_, Self>) -> Fields {
         Fields::new()
     }
 
     /// Return a vote if the agents share an object's traffic, so that each sees only some of its events. Their events then count
     /// together, and each agent that takes part gives this vote. By default, each agent must reach the threshold alone.
-    fn vote_of_combined_events(&self) -> Option<Self::Verdict> {
+    fn vote_of_combined_events(&self) -> Option<VoteOf<Self>> {
         None
     }
 
@@ -262,4 +290,53 @@ pub trait Scenario: Send + Sync + 'static {
     fn forget_after_ms(&self) -> Option<i64> {
         None
     }
+
+    /// The fewest agents that can raise an alarm. The watchdog warns if fewer are alive. By default, the service finds the number
+    /// by trying votes. Where that cannot work, as in a rule that reads reports, it takes `--quorum`.
+    fn agents_for_alarm(&self) -> Option<usize> {
+        None
+    }
+
+    /// [`Self::NAME`], unless the name is known only at run time.
+    #[doc(hidden)]
+    #[must_use]
+    fn name() -> &'static str {
+        Self::NAME
+    }
+
+    /// [`Self::REPORT_SCHEMA`], unless the schema is known only at run time.
+    #[doc(hidden)]
+    #[must_use]
+    fn report_schema() -> &'static str {
+        Self::REPORT_SCHEMA
+    }
+
+    /// The content of the file that the flag `--scenario` names, if the rules come from one. It is archived with the flags.
+    /// That flag must then also accept such a content instead of a name; a content has a line break.
+    #[doc(hidden)]
+    fn rule_file(&self) -> Option<&str> {
+        None
+    }
+
+    /// The field of a report whose number is the vote, if a setting chooses it.
+    #[doc(hidden)]
+    #[must_use]
+    fn vote_field() -> Option<&'static str> {
+        None
+    }
+}
+
+/// The vote in a report, if the scenario accepts the report and its object.
+#[inline(always)]
+pub(crate) fn checked_opinion<'r, S: Scenario>(
+    scenario: &S,
+    report: &'r S::Read<'_>,
+) -> Result<Opinion<'r, VoteOf<S>>, String> {
+    scenario.validate(report)?;
+    let opinion = scenario.opinion(report);
+    scenario.check_object(opinion.object_id)?;
+    if opinion.verdict.number().is_some_and(f64::is_nan) {
+        return Err("the vote is NaN, and not a number".to_owned());
+    }
+    Ok(opinion)
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::general::{Scenario, Verdict as _, VoteValue};
+use super::{Scenario, Verdict as _, VoteOf, VoteValue};
 
 /// The names of a scenario's verdicts and votes. Kafka and export files store this type as JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,7 +17,7 @@ pub struct Vocabulary {
 
 /// The label of the vote with this index; empty if there is no such vote.
 fn label<S: Scenario>(index: u8) -> String {
-    S::Vote::from_index(index).map_or_else(String::new, |vote| vote.label().into_owned())
+    VoteOf::<S>::from_index(index).map_or_else(String::new, |vote| vote.label().into_owned())
 }
 
 /// The names, with an empty one in place of each that is not `used`.
@@ -72,7 +72,7 @@ impl Vocabulary {
     }
 
     /// Must votes be computed again from their reports, because their names do not say enough? With another step, for
-    /// example, a number is rounded and capped differently.
+    /// example, an index stands for another number.
     pub(crate) fn needs_reports_for(&self, new: &Self) -> bool {
         let are_verdicts = self.votes == self.verdicts && new.votes == new.verdicts;
         !are_verdicts && self.vote_conflict(new).is_some()

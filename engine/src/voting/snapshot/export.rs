@@ -1,7 +1,7 @@
 //! Converts a row to an [`ExportedObject`]. This needs no scenario, so a program can export rows that it would misread.
 
 use anyhow::{Error, Result};
-use common::schema::{Override, UNDETERMINED};
+use common::schema::{Override, UNDETERMINED, number};
 
 use super::{
     Vocabulary,
@@ -16,7 +16,10 @@ use crate::voting::{
         history::TransitionHistory,
         row::{self, ObjectRow},
     },
-    votes::checks::{AgentChecks, Check},
+    votes::{
+        StoredValue,
+        checks::{AgentChecks, Check},
+    },
 };
 
 /// Decodes a row that was written with the vocabulary `names`. Fails if the row is damaged.
@@ -81,6 +84,13 @@ fn name(index: u8, names: &[String]) -> String {
     found.map_or_else(|| format!("#{index}"), Clone::clone)
 }
 
+fn vote_name(vote: StoredValue, names: &Vocabulary) -> String {
+    match vote.number_bits {
+        Some(bits) => number::label(f64::from_bits(bits)),
+        None => name(vote.index, &names.votes),
+    }
+}
+
 fn verdict(index: Option<u8>, names: &Vocabulary) -> String {
     index.map_or_else(
         || UNDETERMINED.to_owned(),
@@ -95,7 +105,7 @@ fn votes(row: &ObjectRow, names: &Vocabulary) -> Result<Vec<ExportedVote>> {
         let checks = agent.into_iter().flat_map(AgentChecks::checks);
         all.push(ExportedVote {
             agent_id: str::from_utf8(vote.agent)?.to_owned(),
-            vote: name(vote.verdict, &names.votes),
+            vote: vote_name(vote.verdict, names),
             weight: vote.weight,
             observed_at_ms: vote.observed_at_ms,
             sequence: vote.sequence,
@@ -118,7 +128,7 @@ fn votes(row: &ObjectRow, names: &Vocabulary) -> Result<Vec<ExportedVote>> {
 fn check(check: &Check, names: &Vocabulary) -> ExportedCheck {
     ExportedCheck {
         id: check.id.clone(),
-        vote: name(check.vote, &names.votes),
+        vote: vote_name(check.vote, names),
         weight: check.weight,
         observed_at_ms: check.observed_at_ms,
         sequence: check.sequence,

@@ -24,12 +24,12 @@ use crate::{
             history::{HistoryEntry, TransitionHistory},
         },
         processor::repair::adopt_state,
-        scenario::general::{Scenario, VoteValue as _},
+        scenario::{Scenario, VoteOf, checked_opinion},
         silences::PatternSilences,
         votes::{
-            Opinion,
+            Opinion, StoredValue,
             checks::{AgentChecks, Check},
-            first_report::FirstAlarmReport,
+            first_report::{FirstAlarmReport, TroubleThreshold},
         },
     },
 };
@@ -220,13 +220,27 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             .transpose()
     }
 
-    /// The index of a vote. If it `is_normal`, its report does not matter.
-    fn vote(&self, name: &str, report: Option<&ExportedRecord>, is_normal: bool) -> Result<u8> {
+    /// An object without votes, which knows which of them report trouble.
+    fn empty_object(&self) -> Object<S> {
+        Object::new(TroubleThreshold::new(self.scenario.trouble_from()))
+    }
+
+    /// The value of a vote. If it `is_normal`, its report does not matter.
+    fn vote(
+        &self,
+        name: &str,
+        report: Option<&ExportedRecord>,
+        is_normal: bool,
+    ) -> Result<StoredValue> {
         let Some((decoder, report)) = self.decoder.as_ref().zip(report) else {
-            return self.index(name, &self.names.votes);
+            return match StoredValue::labelled::<VoteOf<S>>(self.new_name(name)) {
+                Some(value) => Ok(value),
+                None => self.index(name, &self.names.votes).map(StoredValue::from),
+            };
         };
         if is_normal {
-            return Object::<S>::default()
+            return self
+                .empty_object()
                 .normal_vote()
                 .context("the rules have no normal vote");
         }
@@ -237,8 +251,8 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
         let (value, mut buffer) = (self.schemas.value(report)?, Vec::new());
         let read = decoder.read::<S::Read<'_>>(schema, &value[wire::HEADER_LEN..], &mut buffer);
         let read = read.context("its report lacks what the new rules vote with; delete the object, or give the rules a new name")?;
-        let opinion = self.scenario.opinion(&read).map_err(Error::msg)?;
-        Ok(opinion.verdict.to_index())
+        let opinion = checked_opinion(self.scenario, &read).map_err(Error::msg)?;
+        Ok(StoredValue::of(opinion.verdict))
     }
 
     fn add_vote(&self, object: &mut Object<S>, vote: &ExportedVote) -> Result<()> {
@@ -268,17 +282,17 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
                 .get_or_insert_default()
                 .put(&vote.agent_id, agent);
         }
-        let index = self.vote(&vote.vote, vote.report.as_ref(), is_normal)?;
+        let value = self.vote(&vote.vote, vote.report.as_ref(), is_normal)?;
         // A row is shorter if the agent's id is a slice of the report.
         let mut slices = report.windows(vote.agent_id.len().max(1));
         let slice = slices.find(|slice| *slice == vote.agent_id.as_bytes());
         let agent_id = slice.map_or(Ok(vote.agent_id.as_str()), str::from_utf8)?;
-        let opinion = Opinion::new("", agent_id, index, vote.observed_at_ms)
+        let opinion = Opinion::new("", agent_id, value, vote.observed_at_ms)
             .with_weight(vote.weight)
             .with_sequence(vote.sequence);
         object
             .votes
-            .put(Err(position), &opinion, index, vote.counted, &report);
+            .put(Err(position), &opinion, value, vote.counted, &report);
         object.trouble.make_room(position);
         if let Some(at_ms) = vote.first_trouble_ms {
             let vote = to_u32(position);
@@ -298,7 +312,7 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             observed_at_ms: check.observed_at_ms,
             sequence: check.sequence,
             vote,
-            is_trouble: Object::<S>::default().is_trouble(vote),
+            is_trouble: self.empty_object().is_trouble(vote),
             weight: check.weight,
             began_at_ms: check.began_at_ms,
             validity: check.validity,

@@ -24,22 +24,34 @@ pub(crate) struct AlarmVotes {
     pub(crate) threshold: TroubleThreshold,
 }
 
-/// The index of the first vote that reports trouble. It is only set in a replay with other rules than those of the process.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct TroubleThreshold(pub(crate) Option<u16>);
+/// See [`Scenario::trouble_from`](crate::scenario::Scenario::trouble_from). NaN stands for `None`, which would make each object
+/// larger.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TroubleThreshold(f64);
 
 impl TroubleThreshold {
     #[inline(always)]
+    pub(crate) fn new(from: Option<f64>) -> Self {
+        Self(from.unwrap_or(f64::NAN))
+    }
+
+    #[inline(always)]
     pub(crate) fn is_set(self) -> bool {
-        self.0.is_some()
+        !self.0.is_nan()
     }
 
     #[inline(always)]
     pub(crate) fn is_reached_by(self, vote: impl VoteValue) -> bool {
-        match self.0 {
-            None => !vote.is_normal(),
-            Some(first) => u16::from(vote.to_index()) >= first,
+        match vote.number() {
+            Some(number) if self.is_set() => number >= self.0,
+            _ => !vote.is_normal(),
         }
+    }
+}
+
+impl PartialEq for TroubleThreshold {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.to_bits() == other.0.to_bits()
     }
 }
 
@@ -52,7 +64,7 @@ impl Default for AlarmVotes {
             votes: 0,
             first_vote: NONE,
             first_ms: 0,
-            threshold: TroubleThreshold::default(),
+            threshold: TroubleThreshold::new(None),
         }
     }
 }

@@ -16,8 +16,10 @@ pub(crate) mod checks;
 pub(crate) mod first_report;
 mod opinion;
 pub(crate) mod packed;
+mod value;
 
-pub use opinion::{Decision, Measurement, Opinion, Tally};
+pub use opinion::{AnyTally, Decision, Measurement, Opinion, Tally};
+pub(crate) use value::StoredValue;
 
 /// Maximum size of all fresh reports about an object, in bytes. It ensures that the object's row and its published state,
 /// which has the votes too, fit into a Kafka record.
@@ -49,8 +51,8 @@ pub(crate) struct StoredVote<'v> {
     pub(crate) observed_at_ms: i64,
     /// Sequence number of the report.
     pub(crate) sequence: i64,
-    /// The index of a verdict in `Verdict::ALL`, or a number.
-    pub(crate) verdict: u8,
+    /// What the agent has voted for.
+    pub(crate) verdict: StoredValue,
     /// Weight of the vote.
     pub(crate) weight: u32,
     /// Is the vote in the tally?
@@ -84,8 +86,8 @@ impl VoteHead {
 /// The arguments with which a vote was added to the tally.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ballot {
-    /// The index of a verdict in `Verdict::ALL`, or a number.
-    pub(crate) verdict: u8,
+    /// What the agent has voted for.
+    pub(crate) verdict: StoredValue,
     /// Weight of the vote.
     pub(crate) weight: u32,
 }
@@ -308,7 +310,7 @@ impl Votes {
         &mut self,
         position: Result<usize, usize>,
         opinion: &Opinion<'_, V>,
-        verdict: u8,
+        verdict: StoredValue,
         counted: bool,
         report: &[u8],
     ) {

@@ -1,6 +1,6 @@
 //! The terms of a vote: what one agent says, how the votes are counted, and what they decide.
 
-use common::schema::{self, Severity, Verdict};
+use common::schema::{self, Severity, Verdict, VoteValue};
 
 /// A running count of votes, so that the cost of a report does not depend on the number of agents. Subtracting a vote
 /// must undo its addition exactly.
@@ -21,6 +21,50 @@ impl<V> Tally<V> for () {
     fn subtract(&mut self, _: V, _: u32) {}
 }
 
+/// The tally of a scenario with the verdicts `V`. It says what the agents vote for. Each [`Tally`] of the verdicts is one, and so
+/// are [`Histogram`](crate::scenario::Histogram) and [`CountOf`](crate::scenario::majority::CountOf).
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a tally for the verdicts `{V}`",
+    note = "use `majority::Count<{V}>` if agents vote for verdicts, or `Histogram` if they report numbers"
+)]
+pub trait AnyTally<V>: Send + 'static {
+    /// What an agent can vote for.
+    type Vote: VoteValue;
+    /// A tally without votes.
+    fn empty() -> Self;
+    /// Counts a vote.
+    fn count(&mut self, vote: Self::Vote, weight: u32);
+    /// Removes a vote that was counted with the same arguments.
+    fn uncount(&mut self, vote: Self::Vote, weight: u32);
+    /// Memory that the tally has allocated, in bytes.
+    fn allocated_bytes(&self) -> usize;
+}
+
+// The other tallies do not implement `Default`. That is how the compiler knows that this does not apply to them.
+impl<V: Verdict, T: Tally<V> + Default> AnyTally<V> for T {
+    type Vote = V;
+
+    #[inline(always)]
+    fn empty() -> Self {
+        Self::default()
+    }
+
+    #[inline(always)]
+    fn count(&mut self, vote: V, weight: u32) {
+        self.add(vote, weight);
+    }
+
+    #[inline(always)]
+    fn uncount(&mut self, vote: V, weight: u32) {
+        self.subtract(vote, weight);
+    }
+
+    #[inline(always)]
+    fn allocated_bytes(&self) -> usize {
+        self.heap_bytes()
+    }
+}
+
 /// The vote in a report.
 #[derive(Debug, Clone, Copy)]
 pub struct Opinion<'r, V> {
@@ -28,7 +72,7 @@ pub struct Opinion<'r, V> {
     pub object_id: &'r str,
     /// Id of the agent.
     pub agent_id: &'r str,
-    /// The agent's verdict.
+    /// The agent's verdict, or its number.
     pub verdict: V,
     /// The weight of the vote.
     pub weight: u32,
@@ -97,7 +141,7 @@ impl<V: Verdict> Decision<V> {
 pub struct Measurement<'r> {
     /// What the agent has detected, for example `http-flood`. Only the first 1,000 bytes are used.
     pub kind: Option<&'r str>,
-    /// The rate of what was detected, for example in requests per second. It is rounded to a whole number.
+    /// The rate of what was detected, for example in requests per second.
     pub rate: Option<f64>,
 }
 

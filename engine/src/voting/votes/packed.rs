@@ -2,14 +2,17 @@
 //!
 //! A head consists of:
 //!
-//! 1. one byte each for the flags and the verdict
+//! 1. one byte each for the flags and the index of the verdict
 //! 2. one byte with the lengths of the time and of the sequence number, four bits each
 //! 3. the position of the agent id, its length, and the length of the body: one byte each, or four bytes each if one of
 //!    them needs more
 //! 4. the weight in four bytes, unless it is 1
-//! 5. the time and the sequence number, in as few bytes as possible
+//! 5. the vote as a double, if it is a number that the index does not stand for
+//! 6. the time and the sequence number, in as few bytes as possible
 //!
 //! All numbers are little-endian.
+
+use super::StoredValue;
 
 /// Flag: the vote is in the tally.
 pub(super) const COUNTED: u8 = 1;
@@ -17,11 +20,12 @@ const HAS_PREFIX: u8 = 1 << 1;
 const AGENT_IN_REPORT: u8 = 1 << 2;
 const WEIGHTED: u8 = 1 << 3;
 const LONG: u8 = 1 << 4;
+const NUMBER: u8 = 1 << 5;
 /// Size of the first part of a head, in bytes: the flags, the verdict, and the lengths of the time and the sequence
 /// number.
 const FIXED: usize = 3;
 /// Maximum length of a head, in bytes.
-pub(super) const MAX_HEAD_BYTES: usize = FIXED + 3 * 4 + 4 + 2 * 8;
+pub(super) const MAX_HEAD_BYTES: usize = FIXED + 3 * 4 + 4 + 3 * 8;
 
 /// The numbers of a vote, and the structure of its body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +33,7 @@ pub(crate) struct VoteHead {
     pub(crate) observed_at_ms: i64,
     pub(crate) sequence: i64,
     pub(crate) weight: u32,
-    pub(crate) verdict: u8,
+    pub(crate) verdict: StoredValue,
     pub(crate) counted: bool,
     /// Does the report start with the common prefix, which is not in the body?
     pub(super) has_prefix: bool,
@@ -53,8 +57,9 @@ impl VoteHead {
             | flag_if(self.has_prefix, HAS_PREFIX)
             | flag_if(self.agent_in_report, AGENT_IN_REPORT)
             | flag_if(self.weight != 1, WEIGHTED)
+            | flag_if(self.verdict.number_bits.is_some(), NUMBER)
             | flag_if(long, LONG);
-        out[1] = self.verdict;
+        out[1] = self.verdict.index;
         out[2] = time_len | sequence_len << 4;
         let mut at = FIXED;
         let size = if long { 4 } else { 1 };
@@ -65,6 +70,10 @@ impl VoteHead {
         if self.weight != 1 {
             out[at..at + 4].copy_from_slice(&self.weight.to_le_bytes());
             at += 4;
+        }
+        if let Some(bits) = self.verdict.number_bits {
+            out[at..at + 8].copy_from_slice(&bits.to_le_bytes());
+            at += 8;
         }
         for (number, len) in [
             (self.observed_at_ms, time_len),
@@ -79,7 +88,7 @@ impl VoteHead {
     /// Reads a head from the start of `bytes`. Also returns its length.
     #[inline(always)]
     pub(super) fn read(bytes: &[u8]) -> Option<(Self, usize)> {
-        let [flags, verdict, lens] = *bytes.first_chunk::<FIXED>()?;
+        let [flags, index, lens] = *bytes.first_chunk::<FIXED>()?;
         let (mut at, numbers) = if has_flag(flags, LONG) {
             let long = bytes.get(FIXED..)?.first_chunk::<12>()?;
             (
@@ -92,9 +101,17 @@ impl VoteHead {
         };
         let [agent_at, agent_len, len] = numbers;
         let mut weight = 1;
-        if has_flag(flags, WEIGHTED) {
-            weight = u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?);
-            at += 4;
+        let mut verdict = StoredValue::from(index);
+        // Most votes have neither, and so need only one test.
+        if has_flag(flags, WEIGHTED | NUMBER) {
+            if has_flag(flags, WEIGHTED) {
+                weight = u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?);
+                at += 4;
+            }
+            if has_flag(flags, NUMBER) {
+                verdict.number_bits = Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
+                at += 8;
+            }
         }
         let observed_at_ms = signed(bytes.get(at..)?, lens & 15)?;
         at += usize::from(lens & 15);
@@ -130,7 +147,7 @@ fn flag_if(is_set: bool, flag: u8) -> u8 {
 #[inline(always)]
 pub(super) fn agent(vote: &[u8]) -> Option<&[u8]> {
     let [flags, _, lens, agent_at, agent_len, _] = *vote.first_chunk::<6>()?;
-    if flags & (LONG | WEIGHTED) != 0 {
+    if flags & (LONG | WEIGHTED | NUMBER) != 0 {
         let (head, at) = VoteHead::read(vote)?;
         let body = vote.get(at..)?;
         return body
@@ -227,7 +244,7 @@ mod tests {
         fn a_head_is_read_as_written(
             (time_shift, observed_at_ms) in (0..64_u32, any::<i64>()),
             (sequence_shift, sequence) in (0..64_u32, any::<i64>()),
-            (weight, verdict) in (prop_oneof![Just(1), any::<u32>()], any::<u8>()),
+            (weight, index, number_bits) in (prop_oneof![Just(1), any::<u32>()], any::<u8>(), any::<Option<u64>>()),
             (counted, has_prefix, agent_in_report) in any::<(bool, bool, bool)>(),
             numbers in prop_oneof![
                 any::<[u8; 3]>().prop_map(|short| short.map(u32::from)),
@@ -240,7 +257,7 @@ mod tests {
                 observed_at_ms: observed_at_ms >> time_shift,
                 sequence: sequence >> sequence_shift,
                 weight,
-                verdict,
+                verdict: StoredValue { index, number_bits },
                 counted,
                 has_prefix,
                 agent_in_report,

@@ -41,6 +41,7 @@ pub(crate) fn state() -> ObjectState {
         evidence: Some(Evidence {
             kind: Some("http-flood".to_owned()),
             peak_rate: Some(48_000),
+            exact_peak_rate: None,
         }),
         acknowledgement: None,
         silence: None,
@@ -238,6 +239,7 @@ pub(crate) fn large_storm() -> Notice {
                     .to_owned(),
                 ),
                 peak_rate: Some(500 + 13 * n * n),
+                exact_peak_rate: None,
             }),
             ..state()
         });
@@ -297,6 +299,7 @@ fn a_reminder_has_the_present_rate_and_no_old_votes() {
     reminder.items[0].present = Some(Evidence {
         kind: Some("syn-flood".to_owned()),
         peak_rate: Some(3_100),
+        exact_peak_rate: None,
     });
     let subject = "STILL UNDER ATTACK shop.example.com, syn-flood 3,100/s now, peak 48,000/s";
     assert_eq!(writer().write(&reminder, &to()).unwrap().subject, subject);

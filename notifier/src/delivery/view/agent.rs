@@ -53,7 +53,7 @@ fn condition(agent: &AgentStatus, item: &NoticeItem) -> String {
             format!("has been silent for more than {longest}")
         }
         agents::DISAGREES => {
-            let count = thousands(agent.alone);
+            let count = thousands(agent.alone as f64);
             let s = if agent.alone == 1 { "" } else { "s" };
             format!("disagrees with the others: it alone votes for an alarm on {count} object{s}")
         }

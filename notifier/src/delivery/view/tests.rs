@@ -86,10 +86,12 @@ fn agents_and_reason_fit_to_the_verdict() {
 #[test]
 fn numbers_and_durations_are_as_people_write_them() {
     for (number, shown) in [
-        (0, "0"),
-        (999, "999"),
-        (48_000, "48,000"),
-        (-1_234_567, "-1,234,567"),
+        (0.0, "0"),
+        (0.85, "0.85"),
+        (1.5e300, "1.5e300"),
+        (999.0, "999"),
+        (48_000.4, "48,000"),
+        (-1_234_567.0, "-1,234,567"),
     ] {
         assert_eq!(thousands(number), shown);
     }

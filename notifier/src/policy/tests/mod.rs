@@ -455,6 +455,7 @@ fn the_kind_belongs_to_the_highest_rate() {
     let evidence = |kind: &str, peak_rate| Evidence {
         kind: Some(kind.to_owned()),
         peak_rate: Some(peak_rate),
+        exact_peak_rate: None,
     };
     world.change("shop", |s| {
         s.evidence = Some(evidence("http-flood", 48_000));
@@ -474,7 +475,11 @@ fn a_storm_describes_its_strongest_attacks() {
     for site in 0..=MAX_LISTED {
         let mut state = state(&format!("s{site}"), None, "UNDER_ATTACK", 0);
         let (kind, peak_rate) = (None, site.try_into().ok());
-        state.evidence = Some(Evidence { kind, peak_rate });
+        state.evidence = Some(Evidence {
+            kind,
+            peak_rate,
+            exact_peak_rate: None,
+        });
         world.publish(state);
     }
     world.until(10);

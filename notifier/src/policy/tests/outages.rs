@@ -105,6 +105,7 @@ fn all_attacks_during_an_outage_are_told_afterwards() {
                 s.evidence = Some(Evidence {
                     kind: None,
                     peak_rate: Some(100 + minute),
+                    exact_peak_rate: None,
                 });
             });
             world.until(minute * 60 + 300);

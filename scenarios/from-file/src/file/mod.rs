@@ -12,7 +12,7 @@ use toml::Spanned;
 use crate::{
     addresses::{self, AddressRules},
     shape::{Level, Objects, Role, Shape},
-    thresholds::{Aggregate, Thresholds, rounded},
+    thresholds::{Aggregate, Step, Thresholds},
 };
 
 /// The scenarios that need no file, by name.
@@ -248,13 +248,16 @@ impl File {
             };
             lines.push(format!("  {name} needs {when}{routine}"));
         }
-        if let Some(thresholds) = &self.thresholds
-            && let Some(cap) = thresholds.cap()
-        {
+        if let Some(cap) = self.thresholds.as_ref().and_then(Thresholds::cap) {
             lines.push(format!(
-                "one agent counts for at most {}, rounded down to steps of {}",
-                with_unit(cap, &shape.unit),
-                with_unit(thresholds.step, &shape.unit)
+                "one agent counts for at most {}",
+                with_unit(cap, &shape.unit)
+            ));
+        }
+        if let Some(step) = shape.step.filter(|step| step.rounds) {
+            lines.push(format!(
+                "measurements are rounded down to steps of {}",
+                with_unit(step.size, &shape.unit)
             ));
         }
         let is_capless = |rules: &Thresholds| rules.cap().is_some_and(|cap| cap >= rules.from[0]);
@@ -288,18 +291,6 @@ impl File {
 fn is_name(name: &str, is_letter: fn(&char) -> bool, separator: char) -> bool {
     let is_allowed = |c: char| is_letter(&c) || c.is_ascii_digit() || c == separator;
     name.starts_with(|c| is_letter(&c)) && name.chars().all(is_allowed) && name.len() <= 100
-}
-
-/// The step of a sum whose file names none. It is 1 if `cap` allows that, because stored votes of such files are in whole numbers.
-/// Otherwise, it is the smallest of 1, 2, 5, 10, 20 and so on of which 255 reach `cap`, so that most new caps keep the step.
-fn step_for(cap: f64) -> f64 {
-    if (1.0..=255.0).contains(&cap) {
-        return 1.0;
-    }
-    (-3..12)
-        .flat_map(|exponent| [1.0, 2.0, 5.0].map(|digit| rounded(digit * 10_f64.powi(exponent))))
-        .find(|step| rounded(255.0 * step) >= cap)
-        .unwrap_or(1.0)
 }
 
 impl Written {
@@ -516,8 +507,8 @@ impl Written {
         ))
     }
 
-    /// How the numbers of the agents become one. `step` is the size of a step.
-    fn aggregate(&self, rule: &Spanned<Rule>, step: f64, mistakes: &mut Mistakes) -> Aggregate {
+    /// How the numbers of the agents become one.
+    fn aggregate(&self, rule: &Spanned<Rule>, step: Step, mistakes: &mut Mistakes) -> Aggregate {
         match rule.get_ref() {
             Rule::Median => return Aggregate::Median,
             Rule::Mean | Rule::Majority => return Aggregate::Mean,
@@ -530,14 +521,12 @@ impl Written {
                 "kind: a sum has no kind, so leave it out",
             );
         }
-        let largest = rounded(255.0 * step);
         let what = "rule: add the most that one agent counts for, such as cap = 500";
         mistakes.unless(self.cap.is_some(), rule.span(), what);
-        let cap = self.cap.as_ref().map_or(largest, |cap| {
-            let what = format!(
-                "cap: must be from {step} to {largest}, which is 255 steps: set another step"
-            );
-            mistakes.unless((step..=largest).contains(cap.get_ref()), cap.span(), what);
+        let cap = self.cap.as_ref().map_or(f64::MAX, |cap| {
+            let counted = step.counted(*cap.get_ref());
+            let what = "cap: write a number above 0, and at least the step";
+            mistakes.unless(counted > 0.0 && counted.is_finite(), cap.span(), what);
             *cap.get_ref()
         });
         Aggregate::Sum { cap }
@@ -569,15 +558,19 @@ impl Written {
             None => (default, rule.span()),
         };
         let cap = self.cap.as_ref().filter(|_| is_sum);
-        let default_step = cap.map_or(1.0, |cap| step_for(*cap.get_ref()));
-        let (step, step_at) = number(&self.step, default_step);
+        let unwritten = Step::unwritten(cap.map(|cap| *cap.get_ref()));
+        let (size, step_at) = number(&self.step, unwritten.size);
+        let step = Step {
+            size,
+            rounds: self.step.is_some(),
+        };
         let (margin, margin_at) = number(&self.margin, 0.0);
         mistakes.unless(
-            (0.001..=1e12).contains(&step),
+            (0.001..=1e12).contains(&size),
             step_at,
             "step: write a number from 0.001 on",
         );
-        let (mut from, largest) = (Vec::new(), rounded(255.0 * step));
+        let mut from = Vec::new();
         for (place, verdict) in verdicts.iter().enumerate() {
             let (name, at) = (verdict.name.get_ref(), verdict.name.span());
             match (place, &verdict.from) {
@@ -596,14 +589,10 @@ impl Written {
                     let (value, before) =
                         (*threshold.get_ref(), from.last().copied().unwrap_or(0.0));
                     mistakes.unless(
-                        value > before,
+                        value > before && value.is_finite(),
                         threshold.span(),
                         format!("from: must be more than {before}"),
                     );
-                    let what = format!(
-                        "from: measurements count up to {largest}, which is 255 steps: set a larger step"
-                    );
-                    mistakes.unless(is_sum || value <= largest, threshold.span(), what);
                     from.push(value);
                 }
             }
@@ -651,7 +640,7 @@ impl Written {
         let alarm_from = first_alarm.and_then(|alarm| Some(*alarm.from.as_ref()?.get_ref()));
         let trouble_from = thresholds
             .zip(alarm_from)
-            .and_then(|(thresholds, from)| thresholds.first_trouble(from));
+            .map(|(thresholds, from)| thresholds.first_trouble(from));
         let mut shape = Shape {
             name: self.name.get_ref().clone(),
             objects: self.objects,
@@ -662,7 +651,7 @@ impl Written {
                 .map(Spanned::into_inner)
                 .unwrap_or_default(),
             step: thresholds.map(|thresholds| thresholds.step),
-            trouble_from: trouble_from.map(|vote| vote.0),
+            trouble_from,
             levels: (0..).map(Level).take(verdicts.len()).collect(),
             verdict_names: verdicts
                 .iter()

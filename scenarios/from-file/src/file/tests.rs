@@ -102,9 +102,9 @@ fn a_mistake_is_named_with_its_line() {
         ),
         (
             SLOW,
-            "step = 10",
-            "step = 1",
-            "line 19: from: measurements count up to 255",
+            "from = 1000",
+            "from = inf",
+            "line 19: from: must be more than 200",
         ),
         (
             SLOW,
@@ -157,8 +157,8 @@ fn a_mistake_is_named_with_its_line() {
         (
             FLOOD,
             "cap = 500",
-            "cap = 511",
-            "line 10: cap: must be from 2 to 510",
+            "cap = 1",
+            "line 10: cap: write a number above 0, and at least the step",
         ),
         (
             FLOOD,
@@ -209,9 +209,8 @@ fn a_mistake_is_named_with_its_line() {
 }
 
 #[test]
-fn a_sum_without_a_step_gets_one_that_fits_its_cap() {
+fn stored_votes_of_a_sum_without_a_step_keep_their_meaning() {
     let without_step = FLOOD.replace("step = 2\n", "");
-    // Caps from 1 to 255 have always had the step 1.
     let cases = [
         (1.0, 1.0),
         (255.0, 1.0),
@@ -223,10 +222,11 @@ fn a_sum_without_a_step_gets_one_that_fits_its_cap() {
     ];
     for (cap, step) in cases {
         let text = without_step.replace("cap = 500", &format!("cap = {cap}"));
-        assert_eq!(File::parse(&text).unwrap().shape.step, Some(step), "{cap}");
+        let found = File::parse(&text).unwrap().shape.step.unwrap();
+        assert_eq!((found.size, found.rounds), (step, false), "{cap}");
     }
     let negative = without_step.replace("cap = 500", "cap = -1");
-    assert!(File::parse(&negative).unwrap_err()[0].contains("cap: must be"));
+    assert!(File::parse(&negative).unwrap_err()[0].contains("cap: write"));
 }
 
 #[test]
@@ -264,7 +264,7 @@ fn a_file_says_what_it_means() {
 
 #[test]
 fn the_question_is_not_one_of_the_rules() {
-    use engine::scenario::general::Scenario as _;
+    use engine::scenario::Scenario as _;
 
     use crate::{FromFile, Rules};
 

@@ -1,7 +1,7 @@
 //! The shipped rule file address-ban.
 
 use engine::{
-    scenario::general::Scenario as _,
+    scenario::Scenario as _,
     schema::{CheckFields, SetState, Severity},
     testing::{Random, TestDriver, twin::Twins},
 };

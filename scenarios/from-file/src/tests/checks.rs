@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engine::{
-    scenario::general::Scenario as _,
+    scenario::Scenario as _,
     schema::{
         Basis, CheckFields, Event, Incident, MuteAgent, ObjectState, Phase, SetAcknowledgement,
         UnmuteAgent, WithdrawVote,

@@ -3,5 +3,6 @@
 mod address_ban;
 mod agents_needed;
 mod checks;
+mod numbers;
 mod site_down;
 mod site_flood;

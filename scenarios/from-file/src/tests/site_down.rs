@@ -4,8 +4,7 @@ use std::{borrow::Cow, time::Duration};
 
 use engine::{
     scenario::{
-        self, Decision, Measurement, Opinion,
-        general::{Case, Scenario},
+        Case, Decision, Measurement, Opinion, Scenario,
         majority::{self, KOfN},
     },
     schema::ObjectState,
@@ -38,7 +37,7 @@ struct Report {
 
 struct Compiled(KOfN);
 
-impl scenario::Scenario for Compiled {
+impl Scenario for Compiled {
     const NAME: &'static str = "site-down";
     const REPORT_SCHEMA: &'static str = r#"{"type": "record", "name": "sharedstate.SiteDownReport", "fields": [
         {"name": "object_id", "type": "string"},

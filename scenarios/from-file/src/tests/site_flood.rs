@@ -1,7 +1,7 @@
 //! The rule file site-flood, which adds up the rates of its agents.
 
 use engine::{
-    scenario::general::Scenario as _,
+    scenario::Scenario as _,
     schema::{ObjectState, Phase},
     testing::{TestDriver, twin::Twins},
 };

@@ -20,7 +20,7 @@ use engine::{
             intake::{RecordLimits, SourceRecord},
         },
     },
-    scenario::general::Scenario,
+    scenario::Scenario,
     voting::{
         agents::{activity::AgentActivity, signatures::SigningKeys},
         processor::{Codecs, ScenarioProcessor},

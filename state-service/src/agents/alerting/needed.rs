@@ -7,7 +7,10 @@ use std::{
 };
 
 use common::process::{panics, time::now_ms};
-use engine::{scenario::general::Scenario, voting::processor::view::agents_for_alarm};
+use engine::{
+    scenario::{Scenario, SharedFlags},
+    voting::processor::view::agents_for_alarm,
+};
 
 /// Takes the weights of the first agents that vote. Further ones have the weight 1.
 type Count = Box<dyn Fn(&[u32]) -> usize + Send + Sync>;
@@ -20,17 +23,16 @@ pub(crate) struct AgentsNeeded {
 }
 
 impl AgentsNeeded {
-    /// Asks `scenario` with imagined votes. If those raise no alarm, or make it panic, an alarm needs at least one agent.
-    pub(crate) fn by_rules_of<S: Scenario>(
-        scenario: Arc<S>,
-        weights: BTreeMap<String, u32>,
-    ) -> Self {
+    /// Asks `scenario`, or tries imagined votes. If those raise no alarm, or make it panic, an alarm needs the quorum, and at
+    /// least one agent.
+    pub(crate) fn by_rules_of<S: Scenario>(scenario: Arc<S>, flags: &SharedFlags) -> Self {
+        let quorum = flags.quorum().unwrap_or(0).max(1) as usize;
         let count: Count = Box::new(move |weights| {
             let needed = panics::catch(|| agents_for_alarm(&*scenario, weights, now_ms()));
-            needed.ok().flatten().unwrap_or(1)
+            needed.ok().flatten().unwrap_or(quorum)
         });
         Self {
-            weights,
+            weights: flags.weights(),
             without_weights: count(&[]),
             count,
         }

@@ -1,8 +1,8 @@
 use std::sync::Arc;
 
 use ProblemReason::{AgentSilent, LoginRefused, ReportsLost, StaleVotes, TooFewAgents};
+use engine::scenario::Scenario as _;
 use engine::voting::silences::PatternSilence;
-use engine::{scenario::general::Scenario as _, scenario::majority::weights_in, testing::rules};
 use serde_json::json;
 use site_attack::SiteAttackScenario;
 
@@ -98,14 +98,18 @@ impl World {
             facts.add_heard(&agent(id, &json!({"last_heard_ms": heard_ms})));
         }
         facts.add_votes_in_alarms(&self.votes_in_alarms);
-        let scenario = SiteAttackScenario::new(rules::<SiteAttackScenario>(&self.flags));
-        let weights = weights_in(self.flags.iter().map(|flag| &flag[2..]));
+        let flags = Vec::from_iter(self.flags.iter().map(|flag| flag[2..].to_owned()));
+        let rules = crate::incidents::rules::RuleFlags::<SiteAttackScenario>::of(&flags).unwrap();
+        let scenario = SiteAttackScenario::new(rules.scenario);
         let (status, roster) = facts.status(&Application {
             agents: &self.listed,
             unknown_senders: &self.unknown_senders,
             behind_ms: Some(0),
             listening: self.started * SECOND..now_ms,
-            agents_needed: Some(&AgentsNeeded::by_rules_of(Arc::new(scenario), weights)),
+            agents_needed: Some(&AgentsNeeded::by_rules_of(
+                Arc::new(scenario),
+                &rules.shared,
+            )),
             now_ms,
         });
         self.roster = roster;

@@ -3,7 +3,7 @@
 use std::{fs, path::Path, sync::LazyLock};
 
 use axum::http::StatusCode;
-use engine::scenario::general::Scenario as _;
+use engine::scenario::Scenario as _;
 use site_attack::SiteAttackScenario;
 
 use super::*;

@@ -28,7 +28,7 @@ use engine::{
         store::{Store, StoreResources, memory::MemoryPool},
         task::{self, Task, epoch::Destination, intake::RecordLimits},
     },
-    scenario::general::Scenario as _,
+    scenario::Scenario as _,
     voting::agents::activity::AgentActivity,
 };
 use rdkafka::{

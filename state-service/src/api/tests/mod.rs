@@ -1,7 +1,7 @@
 //! Tests the whole API over HTTP, in this process and without Kafka. [`app`] explains the set-up.
 
 use axum::routing::get;
-use engine::scenario::general::Scenario as _;
+use engine::scenario::Scenario as _;
 use serde_json::{Value, json};
 use site_attack::SiteAttackScenario;
 

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, num::NonZeroU32};
 
 use anyhow::Result;
 use common::schema::CheckFields;
-use engine::scenario::general::Scenario;
+use engine::scenario::Scenario;
 use serde::Serialize;
 
 use super::{

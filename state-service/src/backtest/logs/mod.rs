@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, num::NonZeroU32, ops::RangeInclusive, path::Pat
 
 use anyhow::{Error, Result, anyhow, ensure};
 use common::schema::CheckFields;
-use engine::scenario::general::Scenario;
+use engine::scenario::Scenario;
 
 use super::ReplayFactory;
 use crate::{

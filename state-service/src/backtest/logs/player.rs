@@ -5,7 +5,7 @@ use std::{borrow::Borrow, num::NonZeroU32, ops::Range};
 use anyhow::{Context as _, Result};
 use common::schema::Incident;
 use engine::{
-    runtime::kafka::fetch::SourceRecord, scenario::general::Scenario, voting::audit::replay::Replay,
+    runtime::kafka::fetch::SourceRecord, scenario::Scenario, voting::audit::replay::Replay,
 };
 use foldhash::HashMap;
 use serde::Serialize;

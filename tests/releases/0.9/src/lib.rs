@@ -2,7 +2,7 @@
 //! programs of users are broken too.
 //!
 //! The modules are that release's template and examples, with their tests. `host_compromise` is the template after the steps of
-//! its guide "Your own scenario".
+//! its guide "Your own scenario". The examples with numbers are missing: the changelog lists the edits that they need.
 
 use std::process::ExitCode;
 
@@ -19,25 +19,19 @@ pub mod domain_attacks;
 #[expect(missing_docs, reason = "the guide leaves a field without a comment")]
 #[path = "../host-compromise/src/lib.rs"]
 pub mod host_compromise;
-#[path = "../link-health/src/lib.rs"]
-pub mod link_health;
 #[path = "../payments/src/lib.rs"]
 pub mod payments;
 #[path = "../template/src/lib.rs"]
 pub mod template;
-#[path = "../threat-level/src/lib.rs"]
-pub mod threat_level;
 
 // The functions need Kafka, so they are only compiled. They are private, which saves the time for generating their code.
 
 #[expect(dead_code, reason = "only the compiler checks it")]
-fn mains() -> [fn() -> ExitCode; 7] {
+fn mains() -> [fn() -> ExitCode; 5] {
     [
         state_service::main::<template::MyScenario>,
         state_service::main::<host_compromise::HostCompromise>,
         state_service::main::<payments::Payments>,
-        state_service::main::<link_health::LinkHealth>,
-        state_service::main::<threat_level::ThreatLevel>,
         processor::main::<agent_monitor::AgentMonitor>,
         processor::main::<domain_attacks::DomainAttacks>,
     ]

@@ -13,7 +13,7 @@ use crate::{
             ScenarioProcessor,
             keys::{is_for_another_key, same_key},
         },
-        scenario::general::Scenario,
+        scenario::Scenario,
     },
 };
 

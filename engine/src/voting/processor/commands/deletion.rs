@@ -3,7 +3,7 @@
 use common::schema::{DeleteObject, Event};
 
 use super::{Apply, Target};
-use crate::{runtime::task::processor::Failure, voting::scenario::general::Scenario};
+use crate::{runtime::task::processor::Failure, voting::scenario::Scenario};
 
 impl Apply for DeleteObject {
     fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {

@@ -12,7 +12,7 @@ use crate::{
         objects::Objects,
         processor::{Context, Failure, Reason, Record, Rejected},
     },
-    voting::{object::Object, scenario::general::Scenario},
+    voting::{object::Object, scenario::Scenario},
 };
 
 mod acknowledgement;

@@ -3,7 +3,7 @@
 use common::schema::{MuteAgent, UnmuteAgent};
 
 use super::{Apply, Scope, Target, admission::check_end};
-use crate::{runtime::task::processor::Failure, voting::scenario::general::Scenario};
+use crate::{runtime::task::processor::Failure, voting::scenario::Scenario};
 
 impl Apply for MuteAgent {
     const SCOPE: Scope = Scope::Partition;

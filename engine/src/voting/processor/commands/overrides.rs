@@ -9,7 +9,7 @@ use crate::{
     voting::{
         object::{Object, OverrideRow, history::HistoryCommand, verdict_index},
         processor::findings::Findings,
-        scenario::general::Scenario,
+        scenario::Scenario,
     },
 };
 

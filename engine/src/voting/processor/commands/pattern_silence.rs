@@ -6,7 +6,7 @@ use super::{
     Apply, Scope, Target,
     admission::{check_end, check_unit},
 };
-use crate::{runtime::task::processor::Failure, voting::scenario::general::Scenario};
+use crate::{runtime::task::processor::Failure, voting::scenario::Scenario};
 
 impl Apply for SetPatternSilence {
     const SCOPE: Scope = Scope::Partition;

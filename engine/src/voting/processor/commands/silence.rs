@@ -9,7 +9,7 @@ use crate::{
     voting::{
         object::{Object, history::HistoryCommand},
         processor::findings::Findings,
-        scenario::general::Scenario,
+        scenario::Scenario,
     },
 };
 

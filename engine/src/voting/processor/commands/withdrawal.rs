@@ -8,7 +8,7 @@ use crate::{
     voting::{
         object::{Object, Withdrawal},
         processor::findings::Findings,
-        scenario::general::Scenario,
+        scenario::Scenario,
     },
 };
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use super::{Events, Window};
-use crate::voting::votes::expiry;
+use crate::voting::votes::{StoredValue, expiry};
 
 /// A report of this age, in ms, may come from an agent whose clock is behind. Its trouble must not end too early.
 pub(crate) const SUSPICIOUS_AGE_MS: Range<i64> = 60_000..15 * 60_000;
@@ -21,8 +21,8 @@ pub(crate) struct Check {
     pub id: String,
     pub observed_at_ms: i64,
     pub sequence: i64,
-    /// The index of a verdict, or a number. After the trouble has ended, it is the normal vote.
-    pub vote: u8,
+    /// After the trouble has ended, this is the normal vote.
+    pub vote: StoredValue,
     pub is_trouble: bool,
     pub weight: u32,
     pub began_at_ms: Option<i64>,
@@ -164,7 +164,7 @@ impl Check {
     }
 
     /// Ends the trouble if its announced end has come. `normal` is the scenario's normal vote. Returns `true` if so.
-    pub(super) fn end_if_due(&mut self, normal: u8, now_ms: i64) -> bool {
+    pub(super) fn end_if_due(&mut self, normal: StoredValue, now_ms: i64) -> bool {
         let at_ms = match self.validity {
             Validity::EndsAt(at_ms) if at_ms <= now_ms => at_ms,
             _ => return false,

@@ -11,6 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Burst, Check, Validity, Window, window::newest_first};
+use crate::voting::votes::StoredValue;
 
 /// Maximum length of [`Event::kind`], in bytes.
 const MAX_KIND_BYTES: usize = 100;
@@ -178,7 +179,7 @@ impl Check {
     pub(crate) fn count_event(
         mut self,
         old: Option<&Self>,
-        normal: u8,
+        normal: StoredValue,
         now_ms: i64,
     ) -> Option<Self> {
         let earlier = old.and_then(|old| old.events.as_deref());
@@ -217,7 +218,7 @@ impl Check {
     pub(crate) fn follow_burst(
         &mut self,
         burst: Option<Burst>,
-        [normal, alarm]: [u8; 2],
+        [normal, alarm]: [StoredValue; 2],
         now_ms: i64,
     ) -> isize {
         let Some(events) = &mut self.events else {

@@ -9,6 +9,8 @@ use std::{cmp::Ordering, collections::BTreeMap};
 use common::schema::{Incident, Phase};
 use serde::{Deserialize, Serialize};
 
+use super::StoredValue;
+
 mod check;
 mod events;
 mod window;
@@ -20,6 +22,10 @@ pub(crate) use window::{Burst, Period, Window};
 
 /// Maximum number of checks of one agent about one object.
 pub(crate) const MAX_CHECKS: usize = 100;
+/// The id of a check that stands for a [finding](crate::scenario::Scenario::finding) begins with this.
+const FINDING: &str = "finding:";
+/// Maximum length of the name of a finding, in bytes.
+const MAX_FINDING_BYTES: usize = 200;
 /// What an agent without its id and its checks counts towards the size of its object. This number decides which reports are rejected.
 const AGENT_BYTES: usize = 72;
 /// Agents usually detect the same outage within this time of each other, in ms.
@@ -76,11 +82,9 @@ impl Checks {
                     events.window = window;
                 }
             }
-            let all = checks
-                .agents
-                .values_mut()
-                .flat_map(|agent| &mut agent.checks);
-            all.zip(events)
+            checks
+                .iter_mut()
+                .zip(events)
                 .for_each(|(check, events)| check.events = events);
         }
         checks.bytes = checks.agents.iter().map(|(id, one)| one.bytes(id)).sum();
@@ -118,6 +122,11 @@ impl Checks {
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &Check)> {
         let agents = self.agents.iter();
         agents.flat_map(|(id, agent)| agent.checks.iter().map(|check| (id.as_str(), check)))
+    }
+
+    /// Like [`Self::iter`], without the agents. A change must keep the size of a check.
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Check> {
+        self.agents.values_mut().flat_map(|agent| &mut agent.checks)
     }
 
     /// Lets `change` change the checks of each agent in place. It returns by how many bytes they have grown.
@@ -208,16 +217,14 @@ impl Checks {
     /// Call this when a new outage is found. The checks that have not recurred yet will report that outage later, which
     /// must not look like yet another one.
     pub(crate) fn forget_earlier_beginnings(&mut self) {
-        let checks = self.agents.values_mut().flat_map(|agent| &mut agent.checks);
-        let earlier = checks.filter(|check| check.recurrence.is_none());
+        let earlier = self.iter_mut().filter(|check| check.recurrence.is_none());
         earlier.for_each(|check| check.began_at_ms = None);
     }
 
     /// Call this when an incident begins.
     pub(crate) fn clear_recurrences(&mut self) {
         self.trouble_lasted_ms = None;
-        let checks = self.agents.values_mut().flat_map(|agent| &mut agent.checks);
-        checks.for_each(|check| check.recurrence = None);
+        self.iter_mut().for_each(|check| check.recurrence = None);
     }
 }
 
@@ -247,7 +254,8 @@ impl AgentChecks {
         self.checks.binary_search_by(|known| (*known.id).cmp(id))
     }
 
-    fn open(&self) -> impl Iterator<Item = &Check> {
+    /// The checks that report trouble.
+    pub(crate) fn open(&self) -> impl Iterator<Item = &Check> {
         self.checks.iter().filter(|check| check.is_trouble)
     }
 
@@ -264,11 +272,22 @@ impl AgentChecks {
             Some(old) if old.events.is_some() && new.events.is_some() => Ordering::Greater,
             Some(old) if old.observed_at_ms > latest_ms => Ordering::Greater,
             Some(old) => new.order().cmp(&old.order()),
+            None if new.id.starts_with(FINDING) && self.was_all_clear_after(new, latest_ms) => {
+                Ordering::Less
+            }
             None if Some(new.order()) < self.removed.filter(|(at_ms, _)| *at_ms <= latest_ms) => {
                 Ordering::Less
             }
             None => Ordering::Greater,
         }
+    }
+
+    /// Has a report that ends all findings overtaken `finding`?
+    fn was_all_clear_after(&self, finding: &Check, latest_ms: i64) -> bool {
+        let all_clear = self
+            .get("")
+            .filter(|one| !one.is_trouble && one.observed_at_ms <= latest_ms);
+        all_clear.is_some_and(|one| one.order() > finding.order())
     }
 
     /// Would `new` be one open check too many at `now_ms`?
@@ -289,11 +308,22 @@ impl AgentChecks {
         }
     }
 
+    /// Call this before `new` is stored. If it says "normal" and names no finding, it ends all that are older.
+    pub(crate) fn end_findings_before(&mut self, new: &Check) {
+        if new.is_trouble || !new.id.is_empty() {
+            return;
+        }
+        let is_ended = |old: &mut Check| old.id.starts_with(FINDING) && old.order() < new.order();
+        if self.checks.extract_if(.., is_ended).count() > 0 {
+            self.removed = self.removed.max(Some(new.order()));
+        }
+    }
+
     /// Like [`Self::remove_expired`], when time has passed. Reports of the same order as removed trouble are refused from
     /// then on. Otherwise, a late repeat would get the extra time of a slow clock, and bring the trouble back.
     pub(crate) fn expire(
         &mut self,
-        normal: Option<u8>,
+        normal: Option<StoredValue>,
         freshness_ms: i64,
         now_ms: i64,
     ) -> ChecksExpired {
@@ -309,7 +339,7 @@ impl AgentChecks {
     /// oldest normal ones. `normal` is the scenario's normal vote, if it has one.
     pub(crate) fn remove_expired(
         &mut self,
-        normal: Option<u8>,
+        normal: Option<StoredValue>,
         freshness_ms: i64,
         now_ms: i64,
     ) -> ChecksExpired {
@@ -338,6 +368,14 @@ impl AgentChecks {
         let checks: usize = self.checks.iter().map(Check::bytes).sum();
         AGENT_BYTES + agent_id.len() + checks
     }
+}
+
+/// The id of the check for the finding with this name.
+pub(crate) fn finding_id(name: &str) -> String {
+    format!(
+        "{FINDING}{}",
+        &name[..name.floor_char_boundary(MAX_FINDING_BYTES)]
+    )
 }
 
 fn is_open_trouble(check: &Check, freshness_ms: i64, now_ms: i64) -> bool {

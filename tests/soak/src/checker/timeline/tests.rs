@@ -275,6 +275,7 @@ fn tamper(outputs: &mut Vec<Output>, at: usize, kind: u8) -> Option<Option<Class
             state.evidence = Some(Evidence {
                 kind: Some(kind_of(100)),
                 peak_rate: Some(100),
+                exact_peak_rate: None,
             });
             Some(Some(Class::Wrong))
         }

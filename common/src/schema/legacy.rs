@@ -1,0 +1,40 @@
+//! The forms in which states and incident events can be in Kafka, for reading them without a registry.
+
+use serde_json::Value;
+
+use crate::avro::{AvroError, Schema};
+
+/// Optional fields that a stored record can lack. If it lacks those of one line, it lacks those of all lines above.
+const LATER_FIELDS: [&[&str]; 3] = [
+    &["exact_peak_rate", "exact_rate"],
+    &["fields"],
+    &["kept_until_ms"],
+];
+
+/// The schema itself, and then each form of it that lacks later fields.
+///
+/// # Errors
+/// The schema is invalid.
+pub fn stored_forms(schema: &str) -> Result<Vec<Schema>, AvroError> {
+    let mut forms = vec![Schema::parse(0, schema)?];
+    let mut json: Value = serde_json::from_str(schema).unwrap_or_default();
+    for names in LATER_FIELDS {
+        let before = json.clone();
+        remove_fields(&mut json, names);
+        if json != before {
+            forms.push(Schema::parse(0, &json.to_string())?);
+        }
+    }
+    Ok(forms)
+}
+
+fn remove_fields(schema: &mut Value, names: &[&str]) {
+    match schema {
+        Value::Array(items) => {
+            items.retain(|item| !names.iter().any(|name| item["name"] == *name));
+            items.iter_mut().for_each(|item| remove_fields(item, names));
+        }
+        Value::Object(keys) => keys.values_mut().for_each(|one| remove_fields(one, names)),
+        _ => {}
+    }
+}

@@ -1,0 +1,85 @@
+//! The flags of [`majority`](super::majority), as far as the rules of a scenario contain them.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use clap::{ArgMatches, Args, Command, FromArgMatches};
+use common::schema::{Verdict as _, VoteValue};
+use itertools::Itertools as _;
+
+use super::{Scenario, VoteOf, majority::EdgeRules};
+
+/// Lets the service validate and apply these flags itself, wherever a scenario keeps them. It defines no flag, and only reads the
+/// values. So flatten it before the scenario's rules, which take their values out of the matches.
+#[derive(Debug, Clone, Default)]
+pub struct SharedFlags {
+    /// A flag that the scenario lacks has its default.
+    rules: EdgeRules,
+    quorum: Option<u32>,
+}
+
+impl SharedFlags {
+    /// One sentence for each mistake in `rules`, which were parsed together with these flags.
+    #[must_use]
+    pub fn mistakes<S: Scenario>(&self, rules: &S::Rules) -> Vec<String> {
+        let own = S::check(rules);
+        let first_vote = VoteOf::<S>::from_index(0).map(VoteValue::label);
+        let first_verdict = S::Verdict::all().first().map(|verdict| verdict.name());
+        let shared = if first_vote.as_deref() == first_verdict {
+            self.rules.check::<S::Verdict>()
+        } else {
+            self.rules.vote.rules.check()
+        };
+        own.into_iter().chain(shared).unique().collect()
+    }
+
+    /// The weight of each agent that `--weight` names.
+    #[must_use]
+    pub fn weights(&self) -> BTreeMap<String, u32> {
+        let rules = &self.rules.vote;
+        let agents = rules.weight.iter().map(|(agent_id, _)| agent_id);
+        agents.map(|id| (id.clone(), rules.weight_of(id))).collect()
+    }
+
+    /// The value of `--quorum`, if the scenario has that flag.
+    #[must_use]
+    pub fn quorum(&self) -> Option<u32> {
+        self.quorum
+    }
+}
+
+impl FromArgMatches for SharedFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut rules = EdgeRules {
+            count_together: values(matches, "count_together").contains(&true),
+            ..EdgeRules::default()
+        };
+        rules.vote.votes_for = values(matches, "votes_for");
+        rules.vote.rules.weight = values(matches, "weight");
+        if let Some(freshness) = values::<Duration>(matches, "freshness").pop() {
+            rules.vote.rules.freshness = freshness;
+        }
+        let quorum = values(matches, "quorum").pop();
+        Ok(Self { rules, quorum })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl Args for SharedFlags {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
+}
+
+/// The values of a flag; none if the scenario lacks it, or has one of its own with that name and another type.
+fn values<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, id: &str) -> Vec<T> {
+    let values = matches.try_get_many::<T>(id).ok().flatten();
+    values.into_iter().flatten().cloned().collect()
+}
