@@ -116,16 +116,22 @@ async fn votes_with_another_step_are_computed_from_their_reports() -> Result<()>
         // Without objects, nothing can be misread.
         edit(app, &mut service, "step = 2", "step = 10").await?;
         service.ready().await?;
-        let report = json!({"agent_id": "a", "requests_per_second": 204});
+        // Nor can a number between two steps, which is stored as it is.
+        let report = json!({"agent_id": "a", "requests_per_second": 204.5});
         send_report(&service, "shop.example", report).await?;
-        edit(app, &mut service, "step = 10", "step = 4").await?;
-        ends_saying(&mut service, "200 would be read as 80").await?;
+        edit(app, &mut service, "step = 10", "step = 20").await?;
+        service.ready().await?;
+        let report = json!({"agent_id": "b", "requests_per_second": 200});
+        send_report(&service, "shop.example", report).await?;
+        edit(app, &mut service, "step = 20", "step = 4").await?;
+        ends_saying(&mut service, "200 would be read as 40").await?;
         run(app, EXPORT, 0, "1 objects").await?;
         run(app, IMPORT, 0, "done").await?;
         service.restart().await?;
         let after = states(app, &service).await?;
+        let votes = after[0].votes.iter().map(|vote| &vote.verdict);
         ensure!(
-            after[0].votes[0].verdict == "204" && after[0].version == 1,
+            votes.eq(["204.5", "200"]) && after[0].version == 1,
             "{after:?}"
         );
         Ok(())
