@@ -296,7 +296,7 @@ async fn watched(lab: &Lab, count: usize) -> Result<Values> {
     for _ in 0..count {
         let mut stream = TcpStream::connect(&address).await?;
         stream
-            .write_all(b"GET /v1/watch HTTP/1.1\r\nhost: bench\r\n\r\n")
+            .write_all(b"GET /v1/watch HTTP/1.1\r\nhost: localhost\r\n\r\n")
             .await?;
         let transitions = Arc::clone(&transitions);
         watchers.spawn(async move {

@@ -58,7 +58,8 @@ async fn send(address: &str, request: &[u8]) -> Result<u16> {
 
 fn post(path: &str, body: &str) -> Vec<u8> {
     let length = body.len();
-    format!("POST {path} HTTP/1.1\r\nhost: a\r\ncontent-length: {length}\r\n\r\n{body}").into()
+    format!("POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {length}\r\n\r\n{body}")
+        .into()
 }
 
 /// Bodies that need the most memory for their size, each close to a limit.
@@ -100,7 +101,7 @@ async fn slow_clients_watchers_and_large_bodies_stay_within_the_budget() -> Resu
         // The watchers read nothing, so their snapshots stay in memory.
         let mut held = Vec::new();
         for _ in 0..1_000 {
-            held.push(connect(address, b"GET /v1/watch HTTP/1.1\r\nhost: a\r\n\r\n").await?);
+            held.push(connect(address, b"GET /v1/watch HTTP/1.1\r\nhost: localhost\r\n\r\n").await?);
         }
         let (requests, is_over) = (largest_requests(), AtomicBool::new(false));
         let flood = async {
