@@ -40,7 +40,8 @@ async fn hostile_ids_stay_text(app: &Application, browser: &Browser) -> Result<(
     for id in [
         "<img src=x onerror=alert(1)>",
         &long,
-        "a/b?c=d&e#f%20g\u{202e}\u{200d} ",
+        // A query becomes a hash, and ends at a space.
+        "a/b?~50a3c2c8377c c=d&e#f%20g\u{202e}\u{200d} ",
     ] {
         let shown = id.replace("\u{202e}\u{200d} ", "‹U+202E›‹U+200D›‹U+0020›");
         attack(app, [id.to_owned()]).await?;

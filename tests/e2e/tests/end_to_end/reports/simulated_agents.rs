@@ -148,11 +148,11 @@ async fn a_report_by_hand_names_its_check() -> Result<()> {
         let topic = &topics.names().reports;
         topics.create(topic, 1).await?;
         topics.registry().register(topic, common::schema::SITE_ATTACK_REPORT).await?;
-        let report = "report a UNDER_ATTACK --agent=me --observed-at=500 --check=waf --began=200 --valid-for=9s";
+        let report = "report a UNDER_ATTACK --agent=me --observed-at=1700000000500 --check=waf --began=1700000000200 --valid-for=9s";
         let report: Vec<_> = report.split(' ').collect();
         app.agents("report", &report)?.finished().await?;
         let all: Vec<_> = recorded(app).await?.iter().map(check_fields).collect();
-        ensure!(all == [json!(["waf", 200, 9_500])], "{all:?}");
+        ensure!(all == [json!(["waf", 1_700_000_000_200_i64, 1_700_000_009_500_i64])], "{all:?}");
         Ok(())
     })
     .await
