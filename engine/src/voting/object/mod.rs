@@ -652,7 +652,7 @@ impl<S: Scenario> Object<S> {
     }
 }
 
-/// The state that [`Object::decide`] has replaced, if there was one.
+/// The state that a decision has replaced, if there was one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replaced(Option<CurrentState>);
 
