@@ -4,14 +4,15 @@ use serde_json::Value;
 
 use crate::avro::{AvroError, Schema};
 
-/// Optional fields that a stored record can lack. If it lacks those of one line, it lacks those of all lines above.
+/// Optional fields that may be missing from a stored record, in groups, the newest first. A record without one group is also
+/// without all newer ones.
 const LATER_FIELDS: [&[&str]; 3] = [
     &["exact_peak_rate", "exact_rate"],
     &["fields"],
     &["kept_until_ms"],
 ];
 
-/// The schema itself, and then each form of it that lacks later fields.
+/// The schema itself, then the schema without its newest group of optional fields, and so on.
 ///
 /// # Errors
 /// The schema is invalid.

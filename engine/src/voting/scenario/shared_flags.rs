@@ -12,7 +12,7 @@ use super::{Scenario, VoteOf, majority::EdgeRules};
 /// values. So flatten it before the scenario's rules, which take their values out of the matches.
 #[derive(Debug, Clone, Default)]
 pub struct SharedFlags {
-    /// A flag that the scenario lacks has its default.
+    /// Flags that the scenario does not define have their defaults.
     rules: EdgeRules,
     quorum: Option<u32>,
 }
@@ -78,7 +78,7 @@ impl Args for SharedFlags {
     }
 }
 
-/// The values of a flag; none if the scenario lacks it, or has one of its own with that name and another type.
+/// The values of a flag. The result is empty unless the scenario defines a flag with this id and the type `T`.
 fn values<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, id: &str) -> Vec<T> {
     let values = matches.try_get_many::<T>(id).ok().flatten();
     values.into_iter().flatten().cloned().collect()
