@@ -129,6 +129,9 @@ async function release(ids, { operator, note }) {
   return results;
 }
 
+/** The `expires_in` that gives back an act without a fixed end. */
+export const openEnd = (act) => (act.verdict && !act.ends_with_incident ? "never" : null);
+
 /**
  * The orders that give objects back what they had before an act, each with its `ids`. `results` are those of the objects
  * that the act has changed. `kind` is an entry of `ACTS`.
@@ -140,7 +143,7 @@ export function reversal(kind, results, by) {
     const order = before && !(leftMs !== null && leftMs <= 0)
       ? {
         action: kind.set, verdict: before.verdict, operator: before.operator, note: before.note, take_over: true,
-        expires_in: leftMs && `${Math.ceil(leftMs / 1_000)}s`,
+        expires_in: leftMs ? `${Math.ceil(leftMs / 1_000)}s` : openEnd(before),
       }
       : { action: kind.clear, operator: by };
     const key = JSON.stringify(order);
@@ -224,6 +227,9 @@ export class Form {
   #labels;
   /** Have all its objects a routine verdict? The owner of the form sets this. */
   isRoutine = false;
+  /** Has one of them an incident? The owner sets this, too. */
+  hasIncident = false;
+  #dismisses = false;
 
   /**
    * `ids` returns the ids of the selected objects. With `replaces`, objects that are already acknowledged can be
@@ -259,10 +265,12 @@ export class Form {
   #show(act) {
     this.#act = act;
     this.element.elements.act.value = act;
-    const open = { acknowledge: "until the incident is over", override: "until it is ended" }[act];
-    const ends = Object.entries(ENDS).map(([value, text]) => h("option", { value }, text));
-    this.end.replaceChildren(...(open ? [h("option", { value: "" }, open)] : []), ...ends);
-    this.end.value = CHOICES[act].end;
+    const ends = {
+      ...(act === "acknowledge" && { "": "until the incident is over" }), ...(this.#dismisses && { "": "until the agents recover" }),
+      ...(act === "override" && { never: "until it is ended" }), ...ENDS,
+    };
+    this.end.replaceChildren(...Object.entries(ends).map(([value, text]) => h("option", { value }, text)));
+    this.end.value = this.#dismisses ? "" : CHOICES[act].end;
     this.end.hidden = act === "release";
   }
 
@@ -272,11 +280,14 @@ export class Form {
     const offered = { release: this.isRoutine, acknowledge: !this.isRoutine && (!summary || canAlarm(summary.severities)), silence: true, override: true };
     for (const [act, label] of this.#labels) label.hidden = !offered[act];
     const act = offered[this.#wanted] ? this.#wanted : Object.keys(offered).find((one) => offered[one]);
-    if (act !== this.#act) this.#show(act);
     const verdicts = Object.entries(this.#page.summary?.severities ?? {}).filter(([, severity]) => severity);
     const chosen = this.verdict.value;
     fill(this.verdict, verdicts.map(([verdict]) => h("option", { value: verdict }, words(verdict))));
     if (chosen) this.verdict.value = chosen;
+    const dismisses = act === "override" && this.hasIncident && summary?.severities[this.verdict.value] === "NORMAL";
+    const isChanged = act !== this.#act || dismisses !== this.#dismisses;
+    this.#dismisses = dismisses;
+    if (isChanged) this.#show(act);
     this.verdict.hidden = this.#act !== "override";
     const ids = this.#ids();
     const many = ids.length > 1 ? ` ${count(ids.length, "object")}` : "";

@@ -233,6 +233,7 @@ function draw() {
   if (!isInUse) return;
   const selected = list.all.filter((row) => list.selected.has(row.id));
   selection.isRoutine = selected.length > 0 && selected.every((row) => summary.routine.includes(row.verdict));
+  selection.hasIncident = selected.some((row) => row.incident);
   selection.render();
   const withOwnSilence = (row) => (isFromPattern(row.silence, page.silences.value?.patterns) ? { ...row, silence: null } : row);
   fill(element("ends"), endButtons(selected.map(withOwnSilence)));

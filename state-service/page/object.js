@@ -232,6 +232,7 @@ export class ObjectView {
   render() {
     const state = this.#state;
     this.form.isRoutine = shade(state?.verdict) === "ROUTINE";
+    this.form.hasIncident = Boolean(state?.incident);
     this.form.render();
     const close = h("a", { class: "close", href: `#/${this.#page.query()}`, "aria-label": "Close", title: "Close  Esc" }, "✕");
     const title = h("h1", { dir: "ltr", translate: "no" }, idText(this.#id));
@@ -255,9 +256,9 @@ export class ObjectView {
       route.runbook && [h("dt", { title: route.name }, "Runbook"), h("dd", {}, runbook(route.runbook))],
       route.contact && [h("dt", { title: route.name }, "Contact"), h("dd", {}, h("bdi", {}, route.contact))],
     ]).filter(Boolean);
-    const order = (what, text, { operator, note, expires_at_ms }) =>
+    const order = (what, text, { operator, note, expires_at_ms, ends_with_incident }) =>
       h("li", { "data-key": what }, text, h("b", {}, h("bdi", { translate: "no" }, operator ?? "an operator")), note && [": ", h("bdi", {}, note)],
-        expires_at_ms && [", until ", time(expires_at_ms, "minute")], " ",
+        expires_at_ms && [", until ", time(expires_at_ms, "minute")], ends_with_incident && ", until the agents recover", " ",
         h("button", { type: "button", "aria-label": `End the ${what}`, onclick: () => this.#end(what) }, "End"));
     const { acknowledgement, silence, override } = state;
     return [

@@ -1,6 +1,6 @@
 // The silences and overrides of all scenarios: their list, and their numbers for the headline.
 
-import { mayOperate } from "./acts.js";
+import { mayOperate, openEnd } from "./acts.js";
 import { orderedBy } from "./agents.js";
 import { commandEach, planMaintenance } from "./maintenance.js";
 import { Poll } from "./poll.js";
@@ -10,7 +10,7 @@ import { ask, clock, count, duration, fill, h, idText, objectLink, objectPath, t
  * @import {Order} from "./agents.js"
  * @import {Installation, Scenario} from "./scenarios.js"
  * @typedef {Order & {id: string, objects: string[], starts_at_ms: number, expires_at_ms: number, incomplete: boolean}} PatternSilence
- * @typedef {{object_id: string, silence?: Order, override?: Order & {verdict: string}}} Entry
+ * @typedef {{object_id: string, silence?: Order, override?: Order & {verdict: string, ends_with_incident: boolean}}} Entry
  * @typedef {{silences?: PatternSilence[], objects: Entry[], next?: string}} List an answer of GET /v1/silences or /v1/overrides
  * @typedef {ReturnType<typeof merge>} Merged
  */
@@ -128,13 +128,13 @@ function objectItem({ object_id: id, scenario, silence, override }) {
   const order = /** @type {Order} */ (override ?? silence);
   const path = `${objectPath(id)}/${what}`;
   const undo = () => commandEach([scenario], override ? objectPath(id) : path, {
-    verdict: override?.verdict, note: order.note, expires_in: order.expires_at_ms && `${Math.max(1, Math.ceil((order.expires_at_ms - clock.now()) / 1_000))}s`,
+    verdict: override?.verdict, note: order.note, expires_in: order.expires_at_ms ? `${Math.max(1, Math.ceil((order.expires_at_ms - clock.now()) / 1_000))}s` : openEnd(order),
   }, `The ${what} is set`);
   return h("li", { "data-key": `${scenario.name} ${id}` },
     h("div", { class: "title" }, h("p", { class: "covered" }, nameLink(id, scenario.url + objectLink(id))),
       button("End", `the ${what} of ${id}`, () => commandEach([scenario], path, null, `The ${what} has ended`, undo))),
     h("p", {}, orderedBy(override ? `Set to ${words(override.verdict)}` : "Silenced", order)),
-    h("p", { class: "quiet" }, order.expires_at_ms ? `Ends in ${duration(order.expires_at_ms - clock.now())}` : "No end", scenario.name && ` · ${scenario.name}`));
+    h("p", { class: "quiet" }, order.expires_at_ms ? `Ends in ${duration(order.expires_at_ms - clock.now())}` : override?.ends_with_incident ? "Ends when the agents recover" : "No end", scenario.name && ` · ${scenario.name}`));
 }
 
 export class SilencesView {

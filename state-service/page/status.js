@@ -15,6 +15,7 @@ const PROBLEMS = new Map([
   ["login_refused", "A login was rejected"],
   ["low_disk_space", "A disk is almost full"],
   ["agent_silent", "Too few agents report steadily"],
+  ["voters_lost", "Objects have lost their voters"],
   ["stale_votes", "Alarms depend on a silent agent"],
   ["trouble_missed", "A problem was reported too late"],
   ["few_replicas", "Topics have too few replicas"],

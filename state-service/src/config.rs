@@ -41,7 +41,7 @@ pub struct Config<S: Scenario> {
     pub(crate) common: Common,
     #[command(flatten, next_help_heading = "Vote")]
     pub(crate) rules: RuleFlags<S>,
-    /// How far an agent's clock may be ahead; later reports become dead letters
+    /// How far an agent's clock may be ahead; a later report counts from its arrival
     #[arg(long, env = "MAX_SKEW", help_heading = "Agents", value_name = "DURATION", default_value = "10s", value_parser = common::process::time::parse_duration)]
     pub(crate) max_skew: Duration,
     /// Comma-separated URLs of the notifiers; the page then shows pending emails

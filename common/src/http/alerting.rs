@@ -22,6 +22,20 @@ pub struct AlertingStatus {
     pub silences_changed_ms: Option<i64>,
 }
 
+/// The row of the instances topic from which a notifier learns the planned work while the service is down.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredWork {
+    /// As in [`AlertingStatus`].
+    pub planned_work: Option<PlannedWork>,
+    /// As in [`AlertingStatus`].
+    pub silences_changed_ms: Option<i64>,
+}
+
+impl StoredWork {
+    /// The key of the row.
+    pub const KEY: &str = "(planned work)";
+}
+
 /// Planned work excuses outages for at most this time, in ms. A longer silence is probably a mistake.
 const MAX_EXCUSE_MS: i64 = 12 * 3_600_000;
 
@@ -100,6 +114,8 @@ pub enum ProblemReason {
     TroubleMissed,
     /// Topics have fewer replicas than the cluster allows, so the loss of a broker can lose data.
     FewReplicas,
+    /// Objects cannot get an alarm, because agents have stopped repeating their votes about them.
+    VotersLost,
     /// A reason of a later release.
     // Programs can have cast this variant to its number.
     #[serde(other)]

@@ -47,6 +47,51 @@ pub fn offline_settings(kafka: &KafkaArgs, client_id: &str) -> ClientConfig {
     config
 }
 
+/// Reads a compacted topic to its end, and returns the last value of each of these keys. The reading ends when the future is
+/// dropped.
+///
+/// # Errors
+/// Kafka does not answer in time, or refuses to return the topic.
+pub async fn last_values<const N: usize>(
+    settings: ClientConfig,
+    topic: String,
+    keys: [&'static str; N],
+) -> anyhow::Result<[Option<Vec<u8>>; N]> {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    // A blocking task of tokio would delay the end of the process while Kafka does not answer.
+    let thread = std::thread::Builder::new().name("last-values".to_owned());
+    thread.spawn(move || {
+        let found = read_last_values(&settings, &topic, keys, || sender.is_closed());
+        drop(sender.send(found));
+    })?;
+    receiver.await?
+}
+
+fn read_last_values<const N: usize>(
+    settings: &ClientConfig,
+    topic: &str,
+    keys: [&str; N],
+    is_cancelled: impl Fn() -> bool,
+) -> anyhow::Result<[Option<Vec<u8>>; N]> {
+    let mut reader = TopicReader::open(settings, topic, &Positions::default())?;
+    let mut values = [const { None }; N];
+    while !reader.has_caught_up() && !is_cancelled() {
+        if let ReadEvent::Record(record) = reader.next(Duration::from_millis(100))
+            && let Some(at) = keys
+                .iter()
+                .position(|key| record.key.as_deref() == Some(key.as_bytes()))
+        {
+            values[at] = record.value;
+        }
+        if let Some(error) = reader.take_error()
+            && error.rdkafka_error_code() == Some(RDKafkaErrorCode::TopicAuthorizationFailed)
+        {
+            return Err(error.into());
+        }
+    }
+    Ok(values)
+}
+
 /// Reads the committed records of a topic. All methods block.
 ///
 /// - To follow a topic, call [`Self::open`] or [`Self::open_since`], and then [`Self::next`] in a loop.

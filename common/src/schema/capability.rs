@@ -35,6 +35,8 @@ capabilities! {
     HiddenQueries = 14,
     /// Rows with votes and peaks that are real numbers.
     RealNumbers = 15,
+    /// Rows with the pace of a vote, with an override that ends with its incident, and with signed reports from fast clocks.
+    SenderTimes = 16,
 }
 
 impl Capability {

@@ -39,7 +39,7 @@ pub struct CheckFields {
     /// When the trouble began, in ms since 1970. A later time for the same check means that the earlier trouble has ended.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub began_at_ms: Option<i64>,
-    /// Until when the report holds, in ms since 1970. It replaces the freshness of votes, and trouble ends then.
+    /// Until when the report counts, in ms since 1970. It replaces the freshness of votes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub valid_until_ms: Option<i64>,
     /// Makes the report an event: its check reports trouble only while this many events are valid.
@@ -69,6 +69,8 @@ fn refuse(why: String) -> Result<(), InvalidCheck> {
 impl CheckFields {
     /// The largest value of [`Self::events_needed`].
     pub const MAX_EVENTS: u8 = 100;
+    /// The [`Self::valid_until_ms`] of an agent that reports only changes: the beginning of the year 2100.
+    pub const UNTIL_NEXT_CHANGE_MS: i64 = 4_102_444_800_000;
 
     /// The fields of a report about the check `check_id`.
     #[must_use]

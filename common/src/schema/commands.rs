@@ -156,10 +156,13 @@ pub struct SetState {
     pub operator: Option<String>,
     /// The operator's reason for the override.
     pub note: Option<String>,
-    /// When the override ends by itself, in ms since 1970. `None`: it lasts until an operator ends it.
+    /// When the override expires, in ms since 1970. `None`: it has no fixed end.
     pub expires_at_ms: Option<i64>,
     /// When the operator sent the command, in ms since 1970.
     pub issued_at_ms: i64,
+    /// If the verdict is normal and the object has an incident: does the override end with that incident?
+    #[serde(default)]
+    pub ends_with_incident: bool,
 }
 
 impl SetState {
@@ -173,6 +176,7 @@ impl SetState {
             note: None,
             expires_at_ms: None,
             issued_at_ms,
+            ends_with_incident: false,
         }
     }
 }

@@ -278,8 +278,11 @@ pub struct Override {
     pub note: Option<String>,
     /// When the operator sent the command, in ms since 1970.
     pub set_at_ms: i64,
-    /// When the override ends by itself, in ms since 1970. `None`: it lasts until an operator ends it.
+    /// When the override expires, in ms since 1970. `None`: it has no fixed end.
     pub expires_at_ms: Option<i64>,
+    /// Does it dismiss an alarm, and end when the agents have recovered?
+    #[serde(default)]
+    pub ends_with_incident: bool,
 }
 
 /// How serious a verdict is.
@@ -362,7 +365,7 @@ put::enums!(Basis, Cause, Severity);
 put::record!(Evidence: kind, peak_rate, exact_peak_rate);
 put::record!(Acknowledgement: operator, note, set_at_ms, expires_at_ms);
 put::record!(Silence: operator, note, set_at_ms, expires_at_ms);
-put::record!(Override: verdict, operator, note, set_at_ms, expires_at_ms);
+put::record!(Override: verdict, operator, note, set_at_ms, expires_at_ms, ends_with_incident);
 
 /// A record of the reports topic that could not be processed, with its original key and value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

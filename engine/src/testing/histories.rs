@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use common::schema::{ObjectState, Severity, UNDETERMINED, Verdict as _};
+
 use super::TestDriver;
-use crate::voting::scenario::Scenario;
+use crate::voting::{object::silent::SILENT_AGENTS, scenario::Scenario};
 
 /// Number of histories in a comparison.
 const HISTORIES: u64 = 50;
@@ -65,7 +67,8 @@ struct Latest<R> {
 }
 
 /// Processes random histories of one object: reports, also late and repeated ones, pauses, and crashes. After each
-/// decision, the verdict must be the one that `model` returns.
+/// decision, the verdict must be the one that `model` returns. The model need not know that the service withholds an
+/// all-clear when agents fall silent during an incident.
 ///
 /// `report` creates a report. Its arguments are random numbers, the agent id, and the time of the observation in ms
 /// since 1970. All reports must have the same object id.
@@ -174,12 +177,15 @@ where
         let now_ms = self.driver.now_ms();
         let is_fresh = |r: &&Latest<S::Report>| r.observed_at_ms + self.freshness_ms > now_ms;
         let reports = self.latest.values().filter(is_fresh);
-        let expected = (self.model)(&Facts {
+        let mut expected = (self.model)(&Facts {
             reports: reports.map(|latest| &latest.report).collect(),
             previous: self.previous,
             now_ms,
         });
         let state = self.driver.state(&self.object_id);
+        if is_normal::<S>(expected) && state.as_ref().is_some_and(misses_agents) {
+            expected = UNDETERMINED;
+        }
         let verdict = state.map(|state| state.verdict);
         let seed = self.seed;
         let found = verdict.as_deref().unwrap_or("no verdict");
@@ -189,4 +195,15 @@ where
         );
         self.previous = Some(expected);
     }
+}
+
+fn is_normal<S: Scenario>(name: &str) -> bool {
+    let mut all = S::Verdict::all().iter();
+    all.any(|verdict| verdict.name() == name && verdict.severity() == Severity::Normal)
+}
+
+/// Have agents fallen silent while they reported the trouble of the open incident?
+fn misses_agents(state: &ObjectState) -> bool {
+    let why = state.why.as_deref().unwrap_or_default();
+    why.contains(SILENT_AGENTS)
 }

@@ -114,7 +114,7 @@ struct ObjectData {
     /// For a webhook: the label `severity`, and the labels of the routes.
     labels: BTreeMap<String, String>,
     verdict: String,
-    /// The verdict, or why it is not known whether the alarm goes on: `AGENTS SILENT` or `AGENTS DISAGREE`.
+    /// The verdict, or why it is not known whether the problem goes on: `AGENTS SILENT`, `AGENTS DISAGREE` or `ALARM EXPIRED`.
     title: String,
     colour: &'static str,
     /// Is the incident over?
@@ -535,6 +535,9 @@ fn reason(item: &NoticeItem) -> &'static str {
         _ if item.state.verdict == DELETED => "an operator has deleted it",
         _ if item.state.verdict == STATE_LOST => {
             "the state service has lost this alarm, so check whether the problem continues"
+        }
+        _ if item.has_expired => {
+            "the agents have stopped repeating their alerts, and none has reported a recovery"
         }
         _ if item.paused_ms.is_some() => "the alarm has paused, and may come back",
         Basis::Override => "an operator has set it",

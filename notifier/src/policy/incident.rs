@@ -61,6 +61,9 @@ pub(crate) struct TrackedIncident {
     /// The expiry of the last silence that the notifier has ended by its own clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expired_silence_ms: Option<i64>,
+    /// Has the incident ended only because its alerts have expired, and has no agent voted since?
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_expired: bool,
 }
 
 impl TrackedIncident {
@@ -88,6 +91,7 @@ impl TrackedIncident {
             hold: None,
             is_replayed: false,
             expired_silence_ms: None,
+            has_expired: false,
         };
         tracked.update(state, timing, now_ms);
         tracked
@@ -124,6 +128,9 @@ impl TrackedIncident {
         }
         // If an acknowledgement ends because its incident is over, recipients must not be notified again.
         let was_attended = self.state.silence.is_some() || is_open && self.is_attended();
+        self.has_expired = (self.has_expired || ends_by_expiry(&state))
+            && state.votes.is_empty()
+            && state.override_.is_none();
         self.agents = count_votes(&state);
         let own = self.state.incident.take();
         let published = state.incident.take();
@@ -293,6 +300,15 @@ pub(super) fn normal_state(
 pub(crate) fn count_votes(state: &ObjectState) -> (usize, usize) {
     let agree = state.votes.iter().filter(|v| v.verdict == state.verdict);
     (agree.count(), state.votes.len())
+}
+
+/// Does the incident end with this state, although time has only left too few votes for a verdict?
+fn ends_by_expiry(state: &ObjectState) -> bool {
+    let ended_ms = state
+        .incident
+        .as_ref()
+        .and_then(|incident| incident.ended_ms);
+    (state.basis, state.cause, ended_ms) == (Basis::NoQuorum, Cause::Expiry, Some(state.since_ms))
 }
 
 /// When the object got its verdict. A stored state can have only the time of its last change.

@@ -16,7 +16,7 @@ use super::{
     subject::Subject,
 };
 use crate::routing::{
-    Level,
+    DELETED, Level,
     contact::{ContactPoint, RecipientKind},
     routes::Routes,
 };
@@ -107,6 +107,9 @@ pub(crate) struct NoticeItem {
     pub paused_ms: Option<i64>,
     /// The verdict of the alarm that may go on while the object is undetermined.
     pub lost_alarm: Option<String>,
+    /// Is the incident over only because its alerts have expired?
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_expired: bool,
     /// Who took the incident first, and when.
     pub taken: Option<Taken>,
     /// Earlier incidents of the object whose end the recipient was not told of.
@@ -230,6 +233,7 @@ impl RecipientCase<'_> {
             changed_ms,
             paused_ms,
             lost_alarm: tracked.lost_alarm().map(str::to_owned),
+            has_expired: tracked.has_expired && !is_open && state.verdict != DELETED,
             taken: incident.as_ref().and_then(|i| i.taken.clone()),
             earlier: known.earlier.clone(),
             evidence: tracked.evidence.clone(),
@@ -507,9 +511,10 @@ impl NoticeItem {
         Level::of(&self.state)
     }
 
-    /// The verdict in words, or why it is not known whether the alarm goes on.
+    /// The verdict in words, or why it is not known whether the problem goes on.
     pub(crate) fn title(&self) -> String {
         match (&self.lost_alarm, self.state.basis) {
+            (None, _) if self.has_expired => "ALARM EXPIRED".to_owned(),
             (None, _) => self.state.verdict.replace('_', " "),
             (Some(_), Basis::Tie) => "AGENTS DISAGREE".to_owned(),
             (Some(_), _) => "AGENTS SILENT".to_owned(),

@@ -16,6 +16,7 @@ mod heartbeat;
 mod messages;
 mod probes;
 pub(crate) mod service;
+mod stored_work;
 
 use heartbeat::Heartbeat;
 use messages::OutageMessages;

@@ -6,7 +6,7 @@ use anyhow::Result;
 use common::{
     http::{
         access::Access,
-        alerting::{AlertingProblem, AlertingStatus, ProblemReason},
+        alerting::{AlertingProblem, AlertingStatus, ProblemReason, StoredWork},
     },
     kafka,
 };
@@ -15,7 +15,10 @@ use serde::Deserialize as _;
 use serde_json::Value;
 use tokio::task::spawn_blocking;
 
-use super::service::{ServiceProber, ServiceStatus};
+use super::{
+    service::{ServiceProber, ServiceStatus},
+    stored_work::StoredWorkReader,
+};
 use crate::{
     config::{Config, millis},
     health::{Component, Health},
@@ -79,6 +82,7 @@ impl KafkaProber {
 pub(super) struct ApplicationProber {
     application_id: String,
     service: ServiceProber,
+    stored_work: StoredWorkReader,
     pub(super) health: Health,
     routes: RoutesWatch,
     max_lag_ms: i64,
@@ -96,6 +100,7 @@ impl ApplicationProber {
         Self {
             application_id: config.application_id.clone(),
             service: ServiceProber::new(config, access),
+            stored_work: StoredWorkReader::new(config),
             health: health.clone(),
             routes: routes.clone(),
             max_lag_ms: millis(max_lag.max(NORMAL_LAG)),
@@ -109,6 +114,9 @@ impl ApplicationProber {
             ServiceStatus::Unchecked(why) => self.health.set_failed(Component::SERVICE, why),
             _ => self.health.set_ok(Component::SERVICE),
         }
+        let stored_work = self
+            .stored_work
+            .poll(matches!(status, ServiceStatus::Down(_)));
         let mut findings = Vec::new();
         let mut alerting = None;
         let of_service = match status {
@@ -134,6 +142,11 @@ impl ApplicationProber {
         };
         let failure = of_service.or_else(|| self.own_failure());
         findings.extend(self.health.failing_channels());
+        let announced = alerting.as_ref().map(|status| StoredWork {
+            planned_work: status.planned_work,
+            silences_changed_ms: status.silences_changed_ms,
+        });
+        let work = announced.or(stored_work).unwrap_or_default();
         ApplicationProbe {
             id: self.application_id.clone(),
             result: failure.map_or(Ok(()), Err),
@@ -141,8 +154,8 @@ impl ApplicationProber {
             is_standby: self.health.is_standby(),
             is_active: self.health.is_active(),
             findings,
-            silences_changed_ms: alerting.as_ref().and_then(|one| one.silences_changed_ms),
-            planned_work: alerting.and_then(|status| status.planned_work),
+            silences_changed_ms: work.silences_changed_ms,
+            planned_work: work.planned_work,
         }
     }
 
@@ -219,6 +232,7 @@ fn finding(problem: &AlertingProblem) -> Option<Finding> {
         ProblemReason::ReportsLost => WarningKind::ReportsLost,
         ProblemReason::LoginRefused => WarningKind::LoginRefused,
         ProblemReason::AgentSilent => WarningKind::AgentSilent,
+        ProblemReason::VotersLost => WarningKind::VotersLost,
         ProblemReason::StaleVotes => WarningKind::StaleVotes,
         ProblemReason::TroubleMissed => WarningKind::TroubleMissed,
         ProblemReason::FewReplicas => WarningKind::FewReplicas,

@@ -7,28 +7,29 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use common::{
+    http::alerting::StoredWork,
     kafka::{
         KafkaArgs, RecordWriter,
-        reader::{Positions, ReadEvent, TopicReader, offline_settings},
+        reader::{last_values, offline_settings},
         topics::TopicNames,
     },
     process::time::now_ms,
 };
 use engine::runtime::membership::{InstanceRow, InstanceStatus};
-use rdkafka::{ClientConfig, producer::FutureRecord};
-use serde::{Deserialize, Serialize};
+use rdkafka::producer::FutureRecord;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
-    sync::{OnceCell, oneshot},
+    sync::OnceCell,
     time::{Instant, sleep},
 };
 
 use super::{
-    AgentService,
+    AgentService, planned_work,
     roster::Roster,
     silence::{AgentSilences, StoredSilences},
 };
 
-/// The key of the row. All other keys of the topic are ids of instances.
+/// The key of the row.
 const KEY: &str = "(expected agents)";
 /// Time between two writes, unless one is [urgent](is_urgent).
 const WRITE_INTERVAL: Duration = Duration::from_secs(10);
@@ -36,7 +37,6 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(10);
 const ROSTER_WRITE_INTERVAL: Duration = Duration::from_hours(1);
 /// Time between two checks whether a write is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Checkpoint {
@@ -46,24 +46,34 @@ struct Checkpoint {
 }
 
 #[derive(Serialize, Deserialize)]
-struct CheckpointRow {
+struct Row<T> {
     #[serde(flatten)]
     instance: InstanceRow,
     #[serde(flatten)]
-    checkpoint: Checkpoint,
+    content: T,
 }
 
-/// Restores the checkpoint, and then stores it whenever that is due. Never returns.
+/// Restores the checkpoint, and then stores it and the [planned work](planned_work) whenever that is due. Never returns.
 pub(crate) async fn run(service: Arc<AgentService>, kafka: KafkaArgs, application_id: String) {
     let expected = &service.rules.max_silence_ms;
     let topic = TopicNames::of(&application_id).instances;
-    let mut stored = read_patiently(&kafka, &application_id, &topic).await;
+    let (stored, work) = read_patiently(&kafka, &application_id, &topic).await;
     *service.silences.lock() =
         AgentSilences::resume(expected.keys(), &stored.expected_agents, now_ms());
     service.roster.lock().merge(&stored.roster);
+    let writer = RowWriter {
+        kafka,
+        topic,
+        writer: OnceCell::new(),
+    };
+    tokio::join!(
+        keep_storing(&service, &writer, stored),
+        planned_work::run(&service, &writer, work)
+    );
+}
 
-    // Many applications never have anything to store.
-    let writer = OnceCell::new();
+async fn keep_storing(service: &AgentService, writer: &RowWriter, mut stored: Checkpoint) {
+    let expected = &service.rules.max_silence_ms;
     let mut written_at: Option<Instant> = None;
     let mut has_failed = false;
     loop {
@@ -77,7 +87,7 @@ pub(crate) async fn run(service: Arc<AgentService>, kafka: KafkaArgs, applicatio
             continue;
         }
         written_at = Some(Instant::now());
-        let written = write(&writer, &kafka, &topic, latest.clone()).await;
+        let written = writer.write(KEY, &latest).await;
         if let Err(error) = &written
             && !has_failed
         {
@@ -118,13 +128,17 @@ fn is_urgent(
     })
 }
 
-async fn read_patiently(kafka: &KafkaArgs, application_id: &str, topic: &str) -> Checkpoint {
+async fn read_patiently(
+    kafka: &KafkaArgs,
+    application_id: &str,
+    topic: &str,
+) -> (Checkpoint, StoredWork) {
     let mut consumer = offline_settings(kafka, "expected-agents");
     // The service has the permission only for this group.
     consumer.set("group.id", application_id);
     loop {
-        match read(consumer.clone(), topic.to_owned()).await {
-            Ok(stored) => return stored,
+        match last_values(consumer.clone(), topic.to_owned(), [KEY, StoredWork::KEY]).await {
+            Ok([checkpoint, work]) => return (decode(checkpoint), decode(work)),
             Err(error) => {
                 tracing::warn!("cannot read when the agents were heard, retrying: {error:#}");
             }
@@ -133,62 +147,44 @@ async fn read_patiently(kafka: &KafkaArgs, application_id: &str, topic: &str) ->
     }
 }
 
-/// Reads the topic to its end. The reading thread ends when the future is dropped.
-async fn read(consumer: ClientConfig, topic: String) -> anyhow::Result<Checkpoint> {
-    let (sender, receiver) = oneshot::channel();
-    // A blocking task of tokio would delay the end of the process while Kafka does not answer.
-    std::thread::Builder::new()
-        .name("agents".to_owned())
-        .spawn(move || {
-            let found =
-                TopicReader::open(&consumer, &topic, &Positions::default()).map(|mut reader| {
-                    let mut last = None;
-                    while !reader.has_caught_up() && !sender.is_closed() {
-                        if let ReadEvent::Record(record) = reader.next(POLL_TIMEOUT)
-                            && record.key.as_deref() == Some(KEY.as_bytes())
-                        {
-                            last = record.value;
-                        }
-                    }
-                    last
-                });
-            drop(sender.send(found));
-        })?;
-    let Some(json) = receiver.await?? else {
-        return Ok(Checkpoint::default());
+/// The content of a row; the default if it is missing or invalid.
+fn decode<T: Default + DeserializeOwned>(json: Option<Vec<u8>>) -> T {
+    let Some(json) = json else {
+        return T::default();
     };
-    let row = serde_json::from_slice::<CheckpointRow>(&json).inspect_err(
-        |error| tracing::warn!(%error, "ignored an invalid row about the expected agents"),
+    let row = serde_json::from_slice::<Row<T>>(&json).inspect_err(
+        |error| tracing::warn!(%error, "ignored an invalid row of the instances topic"),
     );
-    Ok(row.map(|row| row.checkpoint).unwrap_or_default())
+    row.map(|row| row.content).unwrap_or_default()
 }
 
-async fn write(
-    writer: &OnceCell<RecordWriter>,
-    kafka: &KafkaArgs,
-    topic: &str,
-    checkpoint: Checkpoint,
-) -> anyhow::Result<()> {
-    let connect = async || RecordWriter::new(&kafka.producer("expected-agents"));
-    let writer = writer.get_or_try_init(connect).await?;
-    let instance = InstanceRow {
-        status: InstanceStatus::Left,
-        ..InstanceRow::first("", Vec::new())
-    };
-    let json = serde_json::to_vec(&CheckpointRow {
-        instance,
-        checkpoint,
-    })?;
-    writer
-        .write(FutureRecord::to(topic).partition(0).key(KEY).payload(&json))
-        .await?;
-    Ok(())
+/// Writes the rows of the instances topic that belong to no instance.
+pub(super) struct RowWriter {
+    kafka: KafkaArgs,
+    topic: String,
+    /// Many applications never have anything to store.
+    writer: OnceCell<RecordWriter>,
+}
+
+impl RowWriter {
+    pub(super) async fn write(&self, key: &str, content: impl Serialize) -> anyhow::Result<()> {
+        let connect = async || RecordWriter::new(&self.kafka.producer("expected-agents"));
+        let writer = self.writer.get_or_try_init(connect).await?;
+        let instance = InstanceRow {
+            status: InstanceStatus::Left,
+            ..InstanceRow::first("", Vec::new())
+        };
+        let json = serde_json::to_vec(&Row { instance, content })?;
+        let record = FutureRecord::to(&self.topic).partition(0).key(key);
+        writer.write(record.payload(&json)).await?;
+        Ok(())
+    }
 }
 
 #[test]
 fn the_row_of_release_0_6_is_read_and_only_gains_the_roster() {
     let written = include_str!("../../golden/expected-agents-0.6.json");
-    let row: CheckpointRow = serde_json::from_str(written).unwrap();
+    let row: Row<Checkpoint> = serde_json::from_str(written).unwrap();
     let mut expected: serde_json::Value = serde_json::from_str(written).unwrap();
     expected["roster"] = serde_json::json!({});
     assert_eq!(serde_json::json!(row), expected);
@@ -197,8 +193,8 @@ fn the_row_of_release_0_6_is_read_and_only_gains_the_roster() {
 #[test]
 fn the_row_of_release_0_7_keeps_its_steady_agents() {
     let written = include_str!("../../golden/expected-agents-0.7.json");
-    let row: CheckpointRow = serde_json::from_str(written).unwrap();
-    assert_eq!(row.checkpoint.roster.get("berlin").pace_ms, Some(3_087));
+    let row: Row<Checkpoint> = serde_json::from_str(written).unwrap();
+    assert_eq!(row.content.roster.get("berlin").pace_ms, Some(3_087));
     assert_eq!(
         serde_json::json!(row),
         serde_json::from_str::<serde_json::Value>(written).unwrap()

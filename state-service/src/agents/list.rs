@@ -11,7 +11,10 @@ use common::{
     process::recent::{MAX_NAMES, RecentNames},
     schema::Mute,
 };
-use engine::voting::{agents::activity::Activity, processor::census::Census};
+use engine::voting::{
+    agents::activity::Activity,
+    processor::{census::Census, lost_voters::VoterRules},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +37,20 @@ pub(crate) struct AgentRules {
     /// An agent disagrees if it is alone for long in this many alarms.
     pub(crate) disagrees_at: u64,
     pub(crate) agents_needed: Option<AgentsNeeded>,
+}
+
+impl AgentRules {
+    /// The part that decides whether an object has lost its voters.
+    pub(super) fn for_objects(&self) -> VoterRules {
+        VoterRules {
+            needed: self
+                .agents_needed
+                .as_ref()
+                .map_or(0, AgentsNeeded::without_weights),
+            max_silence_ms: self.max_silence_ms.clone(),
+            ..VoterRules::default()
+        }
+    }
 }
 
 /// The agents of an application.

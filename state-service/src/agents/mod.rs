@@ -35,6 +35,7 @@ pub(crate) mod counting;
 pub(crate) mod keys;
 pub(crate) mod list;
 pub(crate) mod monitor;
+mod planned_work;
 pub(crate) mod replicas;
 mod roster;
 pub(crate) mod senders;
@@ -78,12 +79,11 @@ impl AgentService {
         rules: AgentRules,
         state_dir: PathBuf,
     ) -> Self {
-        let expected = rules.max_silence_ms.keys().cloned();
-        senders.expect(expected.clone().collect());
+        senders.expect(rules.max_silence_ms.keys().cloned().collect());
         let query = objects.cluster.query.clone();
         let scenario = Arc::clone(&objects.scenario);
         Self {
-            counter: counting::VoteCounter::new(query, expected.collect(), scenario),
+            counter: counting::VoteCounter::new(query, rules.for_objects(), scenario),
             objects,
             activity,
             senders,
@@ -155,6 +155,8 @@ impl AgentService {
         let (query, expected) = (&self.objects.cluster.query, &self.rules.max_silence_ms);
         if !only_expected || !expected.is_empty() {
             self.counter.refresh().await;
+        } else {
+            self.counter.refresh_for_watchdog().await;
         }
         let now_ms = now_ms();
         let interrupted_ms = self.interrupted_ms.load(Ordering::Relaxed);
@@ -172,6 +174,7 @@ impl AgentService {
                 known.add_partition(task.partition, census.as_deref(), mutes.active(now_ms));
                 if let Some(census) = &census {
                     facts.add_votes_in_alarms(census.votes_in_alarms());
+                    facts.add_lost_voters(census.lost_voters.clone());
                 }
                 known.add_progress(query.complete_until_ms(task.partition));
             }

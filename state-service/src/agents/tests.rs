@@ -82,7 +82,7 @@ fn a_fleet_with_two_faults(seed: u64) {
             driver.report(&report.object_id, &report);
         }
         driver.commit();
-        let mut census = Census::new(rules.max_silence_ms.keys(), now_ms);
+        let mut census = Census::new(rules.for_objects(), now_ms);
         while !census
             .count_some(driver.store(), &Sites::new(EdgeRules::default()), 150)
             .unwrap()
@@ -169,13 +169,14 @@ fn the_announced_end_of_a_check_is_no_sign_of_life() {
         requests_per_second: None,
         detail: None,
     };
-    let mut check = CheckFields::named("probe");
-    check.valid_until_ms = Some(T0 + 4 * MINUTE);
+    let check = CheckFields::named("waf")
+        .valid_until(T0 + 4 * MINUTE)
+        .event(1, None);
     driver.report_check(&report.object_id, &report, &check);
     driver.advance_to(T0 + 4 * MINUTE + 1_000);
     driver.commit();
 
-    let mut census = Census::new([].into_iter(), driver.now_ms());
+    let mut census = Census::new(Default::default(), driver.now_ms());
     let counted = census.count_some(driver.store(), &Sites::new(EdgeRules::default()), 10);
     assert!(counted.unwrap());
     assert_eq!(census.agents["a"].newest_ms, T0);

@@ -40,7 +40,8 @@ pub(super) struct OverrideBody {
     operator: Option<String>,
     /// The operator's reason for the override.
     note: Option<String>,
-    /// How long the override lasts, such as `15m`. Without this field, it lasts until an operator ends it.
+    /// How long the override lasts, such as `15m`. With `never`, it lasts until an operator ends it. That is also the default,
+    /// except that a normal verdict during an incident ends when the agents have recovered.
     expires_in: Option<String>,
 }
 
@@ -236,7 +237,7 @@ pub(super) struct BulkRequest {
     operator: Option<String>,
     /// The operator's reason.
     note: Option<String>,
-    /// How long the acknowledgement, the silence or the override lasts, such as `15m`.
+    /// How long the acknowledgement, the silence or the override lasts, such as `15m`. An override also takes `never`.
     expires_in: Option<String>,
     /// Should `ACKNOWLEDGE` also replace existing acknowledgements?
     #[serde(default)]

@@ -9,7 +9,7 @@ use flate2::read::MultiGzDecoder;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
-    HookRequest, Hooks, Mapping, MonitorWarning, NoVote, RequestRule, Vote,
+    HookRequest, Hooks, Mapping, MessageDigest, MonitorWarning, NoVote, RequestRule, Vote,
     mapping::selectors::BodyItem,
     read::{
         Reading,
@@ -45,6 +45,8 @@ pub(crate) struct MappedBody {
     pub(crate) speakers: Speakers,
     /// A server's messages alone are no sign that its requests arrive.
     pub(crate) has_only_messages: bool,
+    /// For [`Hooks::note_stored`].
+    pub(crate) digest: MessageDigest,
 }
 
 /// The agents for which a request speaks, even without a vote. Each has the senders that the body names for its votes.
@@ -101,6 +103,7 @@ impl Hooks {
             first_voter: None,
             warnings: HashMap::new(),
             speakers: Speakers::default(),
+            digest: MessageDigest::default(),
         };
         match body {
             HookBody::Text(text) if text.trim().is_empty() => {
@@ -129,6 +132,7 @@ struct BodyReader<'r> {
     /// By [`MonitorWarning::topic`].
     warnings: HashMap<String, (usize, MonitorWarning)>,
     speakers: Speakers,
+    digest: MessageDigest,
 }
 
 impl BodyReader<'_> {
@@ -201,6 +205,7 @@ impl BodyReader<'_> {
             terms: &hooks.mappings.terms,
             settings: &hooks.settings,
             alerts: &hooks.alerts,
+            repeats: &hooks.repeats,
             request: self.request,
             mapping: self.mapping,
             item,
@@ -282,6 +287,9 @@ impl BodyReader<'_> {
     }
 
     fn add(&mut self, vote: Result<Vote, NoVote>) {
+        if self.mapping.has_repeats() {
+            self.digest.add(&vote);
+        }
         (self.on_vote)(vote);
         self.count += 1;
     }
@@ -296,6 +304,7 @@ impl BodyReader<'_> {
         MappedBody {
             warnings,
             speakers: self.speakers,
+            digest: self.digest,
             has_only_messages: self.messages > 0 && self.messages == self.count,
         }
     }

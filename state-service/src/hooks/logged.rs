@@ -164,6 +164,7 @@ impl Hooks {
             terms: &self.mappings.terms,
             settings: &self.settings,
             alerts: &self.alerts,
+            repeats: &self.repeats,
             request,
             mapping,
             item,

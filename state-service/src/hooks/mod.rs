@@ -12,7 +12,10 @@ use serde_json::{Map, Value};
 
 use self::{
     mapping::{catalogue::Catalogue, terms::ScenarioTerms},
-    read::{clients::Proxies, expiry::AlertMemory, request::LogSettings, senders::SenderMemory},
+    read::{
+        clients::Proxies, expiry::AlertMemory, repeats::RepeatMemory, request::LogSettings,
+        senders::SenderMemory,
+    },
 };
 use crate::objects::fields::Fields;
 
@@ -31,6 +34,7 @@ pub(crate) use mapping::Mapping;
 pub(crate) use read::{
     clients::parse_proxy,
     per_site::{MAX_OWN_LEVELS, PerSite},
+    repeats::MessageDigest,
     request::{EventTiming, HookOptions, HookRequest, parse_sites},
     vote::{NoVote, Vote},
     warning::MonitorWarning,
@@ -50,6 +54,7 @@ pub(crate) struct Hooks {
     mappings: Catalogue,
     settings: LogSettings,
     alerts: AlertMemory,
+    repeats: RepeatMemory,
     senders: SenderMemory,
 }
 
@@ -63,6 +68,7 @@ impl Hooks {
             mappings: Catalogue::read(files, ScenarioTerms::of::<V>(schema))?,
             settings: LogSettings::default(),
             alerts: AlertMemory::default(),
+            repeats: RepeatMemory::default(),
             senders: SenderMemory::default(),
         })
     }
@@ -105,6 +111,11 @@ impl Hooks {
     /// One sentence for each of the user's mappings whose reports cannot be read as `R`.
     pub(crate) fn unreadable<R: DeserializeOwned>(&self) -> Vec<String> {
         self.mappings.unreadable::<R>()
+    }
+
+    /// Call this when all reports of a message were stored.
+    pub(crate) fn note_stored(&self, digest: MessageDigest, now_ms: i64) {
+        self.repeats.note(digest, now_ms);
     }
 
     /// The fields of the report that casts this vote.

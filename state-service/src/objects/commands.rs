@@ -9,6 +9,9 @@ use super::{ObjectError, ObjectResult, scenario::AnyScenario};
 /// The latest end that an override, an acknowledgement or a silence can have, in ms from now: a hundred years.
 pub(crate) const MAX_DURATION_MS: i64 = 36_525 * 24 * 3_600_000;
 
+/// The `expires_in` of an override that stays until an operator ends it.
+const NEVER: &str = "never";
+
 /// What an operator sends with a command. Each command takes the arguments that it needs.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CommandArguments {
@@ -51,7 +54,8 @@ operator_commands! { |given, now_ms, scenario|
     SetState {
         verdict: known_verdict(scenario, given.verdict.unwrap_or_default())?,
         note: given.note,
-        expires_at_ms: expiry(given.expires_in, now_ms)?,
+        ends_with_incident: given.expires_in.is_none(),
+        expires_at_ms: expiry(given.expires_in.filter(|text| text != NEVER), now_ms)?,
     }
     ClearOverride {}
     DeleteObject {}

@@ -19,7 +19,7 @@ use super::{
     report::{EncodedReport, ReportOrigin},
     rollout,
 };
-use crate::hooks::{CHUNK_ITEMS, MappedBody, MonitorWarning, Speakers};
+use crate::hooks::{CHUNK_ITEMS, MappedBody, MessageDigest, MonitorWarning, Speakers};
 
 /// Maximum number of reports in one request, unless it is a webhook.
 pub(crate) const MAX_REPORTS: usize = 10_000;
@@ -61,6 +61,7 @@ pub(crate) struct Ingested {
     pub(crate) has_only_messages: bool,
     /// The agent of the first report that has failed its check.
     pub(crate) refused_agent: Option<String>,
+    digest: MessageDigest,
     /// The number of items so far.
     count: usize,
     /// Has Kafka failed to confirm a report? Then the sender repeats the batch, and the rest of it is not written.
@@ -154,6 +155,10 @@ impl ObjectService {
         });
         let (checked, mut ingested) = checked.await.map_err(ObjectError::internal)??;
         self.write_all(checked, &mut ingested).await;
+        if ingested.refused.is_empty() {
+            self.hooks
+                .note_stored(std::mem::take(&mut ingested.digest), now_ms());
+        }
         ingested
             .warnings
             .iter()
@@ -207,6 +212,7 @@ impl ObjectService {
         ingested.warnings = mapped.warnings;
         ingested.speakers = mapped.speakers;
         ingested.has_only_messages = mapped.has_only_messages;
+        ingested.digest = mapped.digest;
         ingested.refused_agent = refused_agent.flatten();
         Ok((checked, ingested))
     }

@@ -160,6 +160,7 @@ impl ObjectService {
             operator: set.operator,
             note: set.note,
             expires_at_ms: set.expires_at_ms,
+            ends_with_incident: set.ends_with_incident,
             ..SetState::new(new_id, verdict, now_ms())
         })
         .await

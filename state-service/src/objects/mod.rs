@@ -50,6 +50,8 @@ pub(crate) struct ObjectService {
     pub(crate) hooks: crate::hooks::Hooks,
     /// How far the clock of an agent may be ahead, in ms.
     pub(crate) max_skew_ms: i64,
+    /// Do all records need signatures?
+    pub(crate) checks_signatures: bool,
     /// The longest time for which a report counts, in ms.
     pub(crate) max_validity_ms: i64,
     pub(crate) max_object_id_bytes: usize,

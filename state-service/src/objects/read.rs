@@ -209,7 +209,10 @@ impl ObjectService {
                         .then(|| urls::hide_queries(&check.id).into_owned()),
                     open: check.is_open,
                     began_at_ms: fields.began_at_ms,
-                    valid_until_ms: check.events_end_ms.or(fields.valid_until_ms),
+                    valid_until_ms: check
+                        .events_end_ms
+                        .or(fields.valid_until_ms)
+                        .filter(|at_ms| *at_ms < CheckFields::UNTIL_NEXT_CHANGE_MS),
                     events_needed: fields.events_needed,
                     events,
                     report,

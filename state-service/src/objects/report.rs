@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use common::{
     avro::{Encoder, wire},
     process::time::now_ms,
-    schema::CheckFields,
+    schema::{Capability, CheckFields},
 };
 use engine::{
     runtime::task::intake::check_key,
@@ -137,6 +137,18 @@ impl ObjectService {
         }
     }
 
+    /// How far in the future a report may be dated, in ms, before its partition rejects it. The object must remember a signed one
+    /// until that time.
+    pub(super) fn max_ahead_ms(&self) -> i64 {
+        if !self.cluster.query.all_have(Capability::SenderTimes) {
+            self.max_skew_ms
+        } else if self.checks_signatures {
+            self.max_validity_ms.max(self.max_skew_ms)
+        } else {
+            i64::MAX
+        }
+    }
+
     /// Completes, encodes and checks a report. Refuses what would become a dead letter, as far as that is known without
     /// the object's state.
     pub(super) fn check_report(
@@ -206,12 +218,22 @@ impl ObjectService {
                 "the report is about {object:?}, not {id:?}"
             )));
         }
-        check_time(agent, observed_at_ms, origin.arrived_ms, self.max_skew_ms)
-            .map_err(|rejected| ObjectError::Invalid(rejected.detail))?;
+        check_time(
+            agent,
+            observed_at_ms,
+            origin.arrived_ms,
+            self.max_ahead_ms(),
+        )
+        .map_err(|rejected| ObjectError::Invalid(rejected.detail))?;
         self.writer.check_size(&report.value)?;
         let age_ms = now_ms().saturating_sub(observed_at_ms);
         report.warning = match report.check.valid_until_ms {
+            _ if age_ms < -self.max_skew_ms => Some(format!(
+                "the report is dated {} in the future, and counts from its arrival: check the agent's clock and time zone",
+                shown(age_ms)
+            )),
             None => too_old(age_ms, self.scenario.freshness_ms()),
+            Some(CheckFields::UNTIL_NEXT_CHANGE_MS..) => None,
             Some(until_ms) => doubtful_validity(
                 age_ms,
                 until_ms.saturating_sub(observed_at_ms),

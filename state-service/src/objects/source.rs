@@ -159,7 +159,7 @@ impl ObjectService {
             &report.agent,
             report.observed_at_ms,
             now_ms,
-            self.max_skew_ms,
+            self.max_ahead_ms(),
         )?;
         Ok(report)
     }

@@ -252,6 +252,7 @@ impl AppParts<'_> {
             late: self.shared.late,
             hooks: self.api.hooks,
             max_skew_ms: self.api.max_skew_ms,
+            checks_signatures: self.api.checks_signatures,
             max_validity_ms: self.api.max_validity_ms,
             max_object_id_bytes: application.max_object_id_bytes,
             last_lists: tokio::sync::Mutex::default(),

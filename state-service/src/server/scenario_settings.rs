@@ -52,6 +52,7 @@ pub(crate) struct ApiSettings {
     pub(super) hooks: Hooks,
     pub(super) agent_rules: AgentRules,
     pub(super) max_skew_ms: i64,
+    pub(super) checks_signatures: bool,
     pub(super) max_validity_ms: i64,
     pub(super) notifier_urls: Vec<String>,
     pub(super) scenarios: InstalledScenarios,
@@ -98,6 +99,7 @@ impl ApiSettings {
                 ..config.agent_rules()
             },
             max_skew_ms: as_ms(config.max_skew),
+            checks_signatures: config.signing_keys.is_some(),
             max_validity_ms: as_ms(config.rules.max_validity),
             notifier_urls: config.notifier_urls.clone(),
             scenarios: InstalledScenarios::new(

@@ -221,7 +221,7 @@ fn mutes_and_withdrawals_apply_to_new_reports_until_they_expire() {
 fn a_check_counts_for_as_long_as_it_is_valid() {
     for release in Release(4).and_later() {
         let mut driver = restore(release);
-        for (minutes, verdict) in [(115, "UNDER_ATTACK"), (5, "CLEAR")] {
+        for (minutes, verdict) in [(115, "UNDER_ATTACK"), (5, "UNDETERMINED")] {
             wait(&mut driver, minutes);
             assert_eq!(state(&mut driver, "checked.example")["verdict"], verdict);
         }

@@ -6,15 +6,17 @@
 //!
 //! - Of each check of an agent, the report with the greatest (`observed_at_ms`, `sequence`) counts.
 //! - It counts until `observed_at_ms + freshness`, or else until its `valid_until_ms`, but at most for the maximum validity.
-//! - An attack whose `valid_until_ms` is within that maximum ends then. It becomes a vote for CLEAR that was observed at
-//!   that time, and counts for one freshness.
+//! - A report that is dated more than the maximum skew in the future counts from its arrival, or from 1 ms after its agent's
+//!   last report if that is later. Its `valid_until_ms` moves with it.
 //! - Each agent has one vote per object: its newest check that says UNDER_ATTACK, or else its newest check.
 //! - An override that is in force decides.
 //! - Without an override, the verdict with the greater weight decides. The verdict is undetermined if there are fewer
 //!   fresh votes than the quorum (NO_QUORUM), or if the weights are equal (TIE).
+//! - During an incident, there is no quorum for CLEAR while one agent reports the attack, and it would win with the expired votes.
+//!   The model has no incidents, so it allows this but does not require it.
 //! - A transition is published when the verdict or the basis changes, and whenever an override is set or cleared.
-//! - A state without a quorum is published again when the last attack of its incident reaches its announced end. The model
-//!   has no incidents, so it allows this but does not require it.
+//! - A state without a quorum is published again when the last attack of its incident is resolved or reaches its announced
+//!   end. The model allows this, too.
 //! - While the verdict is not CLEAR, and in the transition back to CLEAR, the state contains the highest rate of the
 //!   reports that said UNDER_ATTACK. Reports that were too old when they were processed do not count. The model does
 //!   not always know which ones were, so it only knows the lowest and the highest possible rate.
@@ -22,8 +24,8 @@
 //!   so it requires this only of objects that never were UNDER_ATTACK.
 //!
 //! The model has two preconditions. All reports of an agent about an object must count for the same length of time,
-//! because the service also refuses a report that is older than an expired check of its agent. And a report must
-//! arrive before one freshness has passed after its announced end.
+//! because the service also refuses a report that is older than an expired check of its agent. And the freshness must be at most
+//! a minute, so that no vote expires earlier because of its pace.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,6 +44,8 @@ pub struct Rules {
     pub freshness_ms: i64,
     /// How long a report with `valid_until_ms` counts at most, in ms.
     pub max_validity_ms: i64,
+    /// How far in the future a report may be dated to keep its time, in ms.
+    pub max_skew_ms: i64,
     /// After how long an idle object is forgotten, in ms; `None` if never.
     pub forget_after_ms: Option<i64>,
     /// Minimum number of fresh votes for a verdict.
@@ -81,8 +85,8 @@ pub struct Heard {
     pub vote: Vote,
     /// What the report says about its check.
     pub check: CheckFields,
-    /// When its attack ends, in ms since 1970; `None` if it announces no end.
-    pub end_ms: Option<i64>,
+    /// Does it report an attack with an announced end?
+    pub has_end: bool,
     /// When it stops counting, in ms since 1970.
     pub expiry_ms: i64,
     /// The rate that the agent measured; `None` if its report says CLEAR.
@@ -92,33 +96,14 @@ pub struct Heard {
 }
 
 impl Heard {
-    /// Does the check report an attack that has not ended by the time `at_ms`?
-    pub fn is_open(&self, at_ms: i64) -> bool {
-        self.vote.verdict == SiteAttackVerdict::UnderAttack.name() && self.end(at_ms).is_none()
-    }
-
-    /// The vote of this check at the time `at_ms`.
-    pub fn vote_at(&self, at_ms: i64) -> Vote {
-        let mut vote = self.vote.clone();
-        if let Some(end_ms) = self.end(at_ms) {
-            vote.verdict = SiteAttackVerdict::Clear.name().to_owned();
-            vote.observed_at_ms = end_ms;
-        }
-        vote
-    }
-
-    /// The times at which the vote of this check changes or expires, in ms since 1970.
-    pub fn turning_points(&self) -> impl Iterator<Item = i64> + use<> {
-        self.end_ms.into_iter().chain([self.expiry_ms])
+    /// Does the check report an attack?
+    pub fn is_attack(&self) -> bool {
+        self.vote.verdict == SiteAttackVerdict::UnderAttack.name()
     }
 
     /// What orders the reports about a check.
     pub fn order(&self) -> (i64, i64) {
         (self.vote.observed_at_ms, self.vote.sequence)
-    }
-
-    fn end(&self, at_ms: i64) -> Option<i64> {
-        self.end_ms.filter(|end_ms| *end_ms <= at_ms)
     }
 
     fn slot(&self) -> (&str, Option<&str>) {
@@ -129,10 +114,7 @@ impl Heard {
 /// Of the checks of one agent, the one that is its vote at the time `at_ms`; `None` if all have expired.
 pub fn leading(checks: &[Arc<Heard>], at_ms: i64) -> Option<&Arc<Heard>> {
     let fresh = checks.iter().filter(|heard| heard.expiry_ms > at_ms);
-    fresh.max_by_key(|heard| {
-        let observed_ms = heard.end(at_ms).unwrap_or(heard.vote.observed_at_ms);
-        (heard.is_open(at_ms), observed_ms, heard.vote.sequence)
-    })
+    fresh.max_by_key(|heard| (heard.is_attack(), heard.order()))
 }
 
 /// The state of an object after its last transition.
@@ -167,6 +149,8 @@ pub struct Object {
     /// The highest rate that agents have reported since the verdict was last CLEAR. Reports that were too old are
     /// included.
     highest: Option<i64>,
+    /// Does the service still take expired votes for a part of an open incident?
+    misses_agents: bool,
 }
 
 impl Object {
@@ -231,7 +215,7 @@ impl Object {
 
     /// The times at which the checks and the override of this object end or expire, in ms since 1970.
     pub fn expiries(&self) -> impl Iterator<Item = i64> {
-        let votes = self.checks.iter().flat_map(|heard| heard.turning_points());
+        let votes = self.checks.iter().map(|heard| heard.expiry_ms);
         let override_ = self.override_.as_ref().and_then(|o| o.expires_at_ms);
         votes.chain(override_)
     }
@@ -255,7 +239,7 @@ impl Object {
     /// The votes that count at the time `at_ms`, sorted by agent id.
     pub fn fresh(&self, at_ms: i64) -> Vec<Vote> {
         let votes = self.agents().filter_map(|checks| leading(checks, at_ms));
-        votes.map(|heard| heard.vote_at(at_ms)).collect()
+        votes.map(|heard| heard.vote.clone()).collect()
     }
 
     /// The override that is in force at the time `at_ms`.
@@ -272,10 +256,15 @@ impl Object {
         let mut votes = 0;
         for heard in self.agents().filter_map(|checks| leading(checks, at_ms)) {
             votes += 1;
-            weights[usize::from(heard.is_open(at_ms))] += heard.vote.weight;
+            weights[usize::from(heard.is_attack())] += heard.vote.weight;
         }
         let [clear, attack] = weights;
-        if votes < rules.quorum {
+        if votes < rules.quorum
+            || self.misses_agents
+                && clear > attack
+                && attack > 0
+                && attack + self.silent_weight(at_ms) > clear
+        {
             (UNDETERMINED, Basis::NoQuorum)
         } else if clear == attack {
             (UNDETERMINED, Basis::Tie)
@@ -284,6 +273,20 @@ impl Object {
         } else {
             (SiteAttackVerdict::UnderAttack.name(), Basis::Votes)
         }
+    }
+
+    /// The weight of the agents without a vote at `at_ms` that may have last reported an attack.
+    fn silent_weight(&self, at_ms: i64) -> i64 {
+        let silent = self
+            .agents()
+            .filter(|checks| leading(checks, at_ms).is_none());
+        let attacks = silent.filter_map(|checks| checks.iter().find(|heard| heard.is_attack()));
+        attacks.map(|heard| heard.vote.weight).sum()
+    }
+
+    /// Call this before a step that must publish `found`. Only that state shows whether the service has an incident.
+    pub fn expect(&mut self, found: &ObjectState) {
+        self.misses_agents = self.was_attacked && found.basis == Basis::NoQuorum;
     }
 
     /// Decides about the object at the time `at_ms`. The state is published if it has changed, or if `always` is set.
@@ -324,7 +327,7 @@ impl Object {
                 .agents()
                 .filter(|checks| last.is_none() || checks.len() == 1);
             let votes = measured.filter_map(|checks| leading(checks, at_ms));
-            let open = votes.filter(|heard| heard.is_open(at_ms));
+            let open = votes.filter(|heard| heard.is_attack());
             lowest = lowest.max(open.filter_map(|heard| heard.rate).max());
         }
         let published = Published {
@@ -371,7 +374,7 @@ impl Object {
     /// Publishes the unchanged state again if `found` is such a state, and if no attack is open at its time.
     pub fn repeat(&mut self, rules: &Rules, id: &str, found: &ObjectState) -> Effect {
         let at_ms = found.since_ms;
-        let is_open = |heard: &Arc<Heard>| heard.expiry_ms > at_ms && heard.is_open(at_ms);
+        let is_open = |heard: &Arc<Heard>| heard.expiry_ms > at_ms && heard.is_attack();
         if !ends_silent_incident(found) || !self.was_attacked || self.checks.iter().any(is_open) {
             return Effect::Silent;
         }
@@ -406,22 +409,36 @@ pub fn ends_silent_incident(state: &ObjectState) -> bool {
 }
 
 impl Rules {
-    /// What a report means by these rules. `bytes` is the value of its record.
-    pub fn heard(
+    /// From when a report counts that arrives at `at_ms`.
+    fn counted_from_ms(
         &self,
         report: &SiteAttackReport,
-        check: &CheckFields,
-        bytes: &Arc<[u8]>,
+        object: Option<&Object>,
+        at_ms: i64,
+    ) -> i64 {
+        let latest_ms = at_ms + self.max_skew_ms;
+        if report.observed_at_ms <= latest_ms {
+            return report.observed_at_ms;
+        }
+        let all = object.iter().flat_map(|object| &object.checks);
+        let own = all.filter(|heard| heard.vote.agent_id == report.agent_id);
+        let next_ms = own.map(|heard| heard.vote.observed_at_ms + 1).max();
+        next_ms.unwrap_or(at_ms).clamp(at_ms, latest_ms)
+    }
+
+    /// What a report about `object` means by these rules if it arrives at `at_ms`. `bytes` is the value of its record.
+    pub fn heard(
+        &self,
+        (report, check, bytes): (&SiteAttackReport, &CheckFields, &Arc<[u8]>),
+        object: Option<&Object>,
+        at_ms: i64,
     ) -> Heard {
         let is_attack = report.verdict == SiteAttackVerdict::UnderAttack;
-        let limit_ms = report.observed_at_ms + self.max_validity_ms;
-        let (end_ms, expiry_ms) = match check.valid_until_ms {
-            None => (None, report.observed_at_ms + self.freshness_ms),
-            Some(at_ms) if is_attack && at_ms <= limit_ms => {
-                (Some(at_ms), at_ms + self.freshness_ms)
-            }
-            Some(at_ms) => (None, at_ms.min(limit_ms)),
-        };
+        let observed_at_ms = self.counted_from_ms(report, object, at_ms);
+        let validity_ms = check
+            .valid_until_ms
+            .map(|until_ms| until_ms - report.observed_at_ms);
+        let lifetime_ms = validity_ms.map_or(self.freshness_ms, |ms| ms.min(self.max_validity_ms));
         #[allow(
             clippy::cast_possible_truncation,
             reason = "the soak sends small whole numbers"
@@ -432,12 +449,12 @@ impl Rules {
                 agent_id: report.agent_id.clone(),
                 verdict: report.verdict.name().to_owned(),
                 weight: self.weights.get(&report.agent_id).copied().unwrap_or(1),
-                observed_at_ms: report.observed_at_ms,
+                observed_at_ms,
                 sequence: report.sequence,
             },
             check: check.clone(),
-            end_ms,
-            expiry_ms,
+            has_end: is_attack && validity_ms == Some(lifetime_ms),
+            expiry_ms: observed_at_ms + lifetime_ms,
             rate: rate.filter(|_| is_attack),
             bytes: Arc::clone(bytes),
         }
@@ -454,7 +471,7 @@ impl Rules {
         match change {
             Change::Report(report, check, bytes) => {
                 let object = object.get_or_insert_default();
-                if !object.hear(self.heard(report, check, bytes)) {
+                if !object.hear(self.heard((report, check, bytes), Some(object), at_ms)) {
                     return Effect::Silent;
                 }
                 object.publish(self, id, at_ms, Cause::Vote, false)
@@ -472,6 +489,7 @@ impl Rules {
                     note: command.note.clone(),
                     set_at_ms: command.issued_at_ms,
                     expires_at_ms: command.expires_at_ms,
+                    ends_with_incident: false,
                 }));
                 object.publish(self, id, at_ms, Cause::Override, true)
             }

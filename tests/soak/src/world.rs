@@ -124,6 +124,7 @@ impl World {
             scenario: "site-attack".to_owned(),
             freshness_ms: ms(FRESHNESS),
             max_validity_ms: ms(MAX_VALIDITY),
+            max_skew_ms: ms(MAX_SKEW),
             forget_after_ms: Some(ms(FORGET_AFTER)),
             quorum: QUORUM,
             weights: [("agent-0".to_owned(), HEAVY)].into(),

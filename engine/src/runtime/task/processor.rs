@@ -208,6 +208,8 @@ pub struct Context<'a, V> {
 /// What a processor asks its task to do after an event.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum TaskRequest {
+    /// A report is dated in the future, so the partition's clock may be behind.
+    DoubtClock,
     /// See [`Context::process_under`].
     ProcessUnder(Vec<u8>),
     /// Offer the record again after the due timers and the revisit.

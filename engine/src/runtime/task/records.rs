@@ -284,6 +284,10 @@ impl<P: TaskProcessor> Task<P> {
     ) -> Result<Option<RecordWait>, Failure> {
         let key = match request {
             TaskRequest::NoteNewRules => return Ok(None),
+            TaskRequest::DoubtClock => {
+                self.wall.has_future_records = true;
+                return Ok(None);
+            }
             TaskRequest::Defer => return Ok(Some(RecordWait::DueWork)),
             TaskRequest::Revisit => {
                 self.begin_sweep();

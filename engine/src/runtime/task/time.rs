@@ -31,7 +31,7 @@ pub(crate) struct WallClock {
     pub(super) now_ms: i64,
     /// Was the task's clock last moved by something other than a timestamp?
     is_followed: bool,
-    /// Was a record rejected as being from the future? Then the task's clock may be behind. The worker clears this.
+    /// Was a record dated in the future? Then the task's clock may be behind. The worker clears this.
     pub(crate) has_future_records: bool,
 }
 

@@ -19,6 +19,9 @@ use crate::{
 };
 
 const RECORDS: i64 = 200;
+/// With probers, each period of this many records begins with enough probes to make two votes steady.
+const PROBING_PERIOD: i64 = 50;
+const PROBES: i64 = 16;
 const AGENTS: [&str; 4] = ["a", "b", "c", "d"];
 
 /// In half of the logs, every second record was forwarded.
@@ -47,6 +50,10 @@ impl<S: Scenario> Twins<S> {
         let (mut now_ms, mut trouble_since) = (1_800_000_000_000, [None; 3]);
         let (checks, commands) = (random.pick(&[0, 3, 10]), random.pick(&[1, 4, 8]));
         let record = |offset| {
+            if self.has_probers && offset % PROBING_PERIOD < PROBES {
+                now_ms += 5_000;
+                return self.probe(random, offset, now_ms);
+            }
             now_ms += match random.below(25) {
                 0 => step_ms * random.pick(&[30, 60, 100, 400]),
                 1 => 1,
@@ -138,6 +145,24 @@ impl<S: Scenario> Twins<S> {
         (0..RECORDS).map(record).collect()
     }
 
+    /// A normal report about the first object. Two agents take turns.
+    fn probe(&self, random: &mut Random, offset: i64, at_ms: i64) -> TopicRecord {
+        let seen = Observation {
+            object_id: self.objects[0],
+            agent_id: AGENTS[usize::from(offset % 2 == 0)],
+            at_ms,
+            is_trouble: false,
+        };
+        TopicRecord {
+            topic: "reports".to_owned(),
+            partition: 0,
+            offset,
+            timestamp_ms: Some(at_ms),
+            key: Some(seen.object_id.into()),
+            value: Some(self.driver.encode(REPORT, &(self.report)(random, seen))),
+        }
+    }
+
     fn command(
         &self,
         random: &mut Random,
@@ -157,7 +182,9 @@ impl<S: Scenario> Twins<S> {
             }};
         }
         match random.below(20) {
-            0 => encode!(SetState: object_id, verdict, note, expires_at_ms),
+            0 => {
+                encode!(SetState: object_id, verdict, note, expires_at_ms, ends_with_incident: expires_at_ms.is_none())
+            }
             1 | 2 => encode!(ClearOverride: object_id),
             3 | 4 => encode!(SetAcknowledgement: object_id, note, expires_at_ms),
             5 => encode!(ClearAcknowledgement: object_id),

@@ -35,6 +35,7 @@ pub struct Twins<S: Scenario> {
     objects: [&'static str; 3],
     report: fn(&mut Random, Observation<'_>) -> S::Report,
     uses_wall_clock: bool,
+    has_probers: bool,
     /// The rules for the second half of the log.
     new_rules: Option<Arc<S>>,
 }
@@ -69,6 +70,7 @@ impl<S: Scenario> Twins<S> {
             objects,
             report,
             uses_wall_clock: false,
+            has_probers: false,
             new_rules: None,
         }
     }
@@ -78,6 +80,15 @@ impl<S: Scenario> Twins<S> {
     pub fn with_wall_clock(self) -> Self {
         Self {
             uses_wall_clock: true,
+            ..self
+        }
+    }
+
+    /// Lets two agents report at a steady pace from time to time.
+    #[must_use]
+    pub fn with_probers(self) -> Self {
+        Self {
+            has_probers: true,
             ..self
         }
     }

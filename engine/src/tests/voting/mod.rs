@@ -2,6 +2,7 @@
 
 mod changes;
 mod clocks;
+mod dismissals;
 mod events;
 mod evidence;
 mod findings;
@@ -16,6 +17,7 @@ mod reports_in_rules;
 mod rows;
 mod signatures;
 mod silences;
+mod silent;
 mod sites;
 mod time;
 mod urls;
@@ -199,6 +201,7 @@ fn an_override_wins_until_it_is_cleared_or_expires() {
         note: None,
         expires_at_ms: None,
         issued_at_ms: T0,
+        ends_with_incident: false,
     };
     driver.set_state(&command);
     let state = driver.state(SITE).unwrap();
@@ -242,6 +245,7 @@ fn an_override_that_has_ended_before_it_is_processed_ends_the_one_before_it() {
         note: None,
         expires_at_ms,
         issued_at_ms: T0,
+        ends_with_incident: false,
     };
     // The second override lasts one second, and is processed at once or after two seconds.
     for late in [false, true] {
@@ -297,12 +301,12 @@ fn invalid_reports_are_dead_lettered_and_change_nothing() {
     let mut driver = driver(majority::Rules::default());
     let good = report("a", Clear, T0, 1);
     let framed = driver.encode(1, &good);
-    let future = report("a", Clear, T0 + crate::testing::MAX_SKEW_MS + 1, 1);
+    let in_microseconds = report("a", Clear, T0 * 1_000, 1);
     driver.raw(Some(b"other.example.com"), Some(&framed));
     driver.raw(Some(SITE.as_bytes()), Some(&framed[..framed.len() - 1]));
     driver.raw(Some(SITE.as_bytes()), Some(&[&framed[..], b"x"].concat()));
     driver.raw(Some(SITE.as_bytes()), Some(&[0, 0, 0, 0, 99, 1]));
-    driver.report(SITE, &future);
+    driver.report(SITE, &in_microseconds);
     let reasons: Vec<String> = driver
         .dead_letters()
         .into_iter()
@@ -315,7 +319,7 @@ fn invalid_reports_are_dead_lettered_and_change_nothing() {
             "malformed",
             "malformed",
             "unknown-schema",
-            "from-the-future"
+            "malformed"
         ]
     );
     assert_eq!(driver.state(SITE), None);
@@ -346,6 +350,7 @@ fn the_reports_of_an_object_are_limited_but_overrides_still_work() {
         note: Some("n".repeat(100_000)),
         expires_at_ms: None,
         issued_at_ms: T0,
+        ends_with_incident: false,
     });
     assert!(driver.dead_letters().is_empty());
     assert_eq!(driver.stored(SITE).unwrap().slots[0].sequence, 2);

@@ -83,13 +83,15 @@ struct Model {
 }
 
 /// An open incident.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 struct Open {
     over_ms: Option<i64>,
     /// Does only another alarm prevent the end?
     is_calm: bool,
     /// Has an agent reported the attack?
     has_agents: bool,
+    /// The agents that have reported it.
+    witnesses: BTreeSet<String>,
 }
 
 impl Model {
@@ -174,6 +176,8 @@ impl Model {
             r.verdict == UnderAttack && r.observed_at_ms + FRESHNESS_MS > now_ms
         };
         open.has_agents |= self.latest.values().any(is_attack);
+        let attacks = self.latest.values().filter(|r| is_attack(r));
+        open.witnesses.extend(attacks.map(|r| r.agent_id.clone()));
         let is_normal = verdict == Some("CLEAR");
         let goes_on = is_alarm || agents_say_alarm;
         let is_confirmed = is_normal && (has_heard || self.override_.is_some());
@@ -201,11 +205,19 @@ impl Model {
             let side = votes.iter().filter(|r| r.verdict == v);
             side.map(|r| rules.weight_of(&r.agent_id)).sum()
         };
-        Some(if votes.len() < rules.quorum as usize {
+        let ongoing = self.incident.iter().filter(|open| open.over_ms.is_none());
+        let witnesses = ongoing.flat_map(|open| &open.witnesses);
+        let silent = witnesses
+            .map(|id| &self.latest[id])
+            .filter(|r| r.verdict == UnderAttack && !fresh(r));
+        let silent: u32 = silent.map(|r| rules.weight_of(&r.agent_id)).sum();
+        let (clear, attack) = (weight(Clear), weight(UnderAttack));
+        let misses_agents = attack > 0 && clear > attack && attack + silent > clear;
+        Some(if votes.len() < rules.quorum as usize || misses_agents {
             (UNDETERMINED.into(), Basis::NoQuorum)
-        } else if weight(Clear) > weight(UnderAttack) {
+        } else if clear > attack {
             ("CLEAR".into(), Basis::Votes)
-        } else if weight(UnderAttack) > weight(Clear) {
+        } else if attack > clear {
             ("UNDER_ATTACK".into(), Basis::Votes)
         } else {
             (UNDETERMINED.into(), Basis::Tie)
@@ -251,6 +263,7 @@ proptest! {
                         note: None,
                         expires_at_ms,
                         issued_at_ms: now_ms,
+ends_with_incident: false,
                     });
                     model.exists = true;
                     model.override_ = Some((verdict, expires_at_ms));
@@ -365,6 +378,7 @@ proptest! {
                     note: text.as_ref().map(|text| text.repeat(10)),
                     expires_at_ms: lasts_ms.map(|ms| now_ms + ms),
                     issued_at_ms: now_ms,
+ends_with_incident: false,
                 });
             }
             if let Some((_, published)) = driver.transitions().pop() {

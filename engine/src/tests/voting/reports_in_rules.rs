@@ -114,6 +114,7 @@ fn fields_are_published_and_read_but_cause_no_transition() {
         note: None,
         issued_at_ms: T0,
         expires_at_ms: None,
+        ends_with_incident: false,
     });
     assert_eq!(driver.object_state(SITE).unwrap().fields, fields(4.5));
     assert!(driver.votes_needed(SITE).is_empty());

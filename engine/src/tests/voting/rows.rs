@@ -72,6 +72,7 @@ fn overridden() -> Object<Sites> {
         note: None,
         set_at_ms: T0,
         expires_at_ms: Some(T0 + 9_000),
+        ends_with_incident: false,
     }));
     object
 }

@@ -279,3 +279,79 @@ fn with_a_token_commands_need_a_signature_from_the_agreed_time_and_reports_never
             .contains("a copy")
     );
 }
+
+/// Two partitions get the same reports from a clock that is often fast. One also gets copies of them, at any later time.
+#[test]
+fn no_copy_of_a_report_from_a_fast_clock_counts() {
+    for seed in 0..30 {
+        let mut random = Random::new(seed);
+        let mut topics = [Topic::new(), Topic::new()];
+        for topic in &mut topics {
+            require_signatures(&mut topic.driver);
+            topic.driver.restart_with_forget_after(30_000);
+        }
+        let mut ahead_ms = 15_000;
+        for step in 0..150 {
+            let now_ms =
+                topics[0].driver.now_ms() + random.pick(&[1, 1_000, 7_000, 7_000, 100_000]);
+            if random.below(10) == 0 {
+                ahead_ms = random.pick(&[0, 9_000, 15_000, 600_000]);
+            }
+            let sent = report(
+                "a",
+                random.pick(&[Clear, UnderAttack]),
+                now_ms + ahead_ms,
+                step,
+            );
+            let kind = random.below(12);
+            for topic in &mut topics {
+                topic.driver.advance_to(now_ms);
+                // A report within the allowed skew keeps its time, which a deletion just after it would not cover.
+                if kind == 0 && ahead_ms > 10_000 {
+                    topic.driver.advance_to(now_ms + 10_000);
+                    let deletion = DeleteObject {
+                        object_id: SITE.into(),
+                        operator: None,
+                        issued_at_ms: now_ms + 10_000,
+                    };
+                    topic.sign("instances", SITE, topic.driver.encode_command(&deletion));
+                } else if kind < 8 {
+                    topic.sign("a", SITE, topic.driver.encode(REPORT, &sent));
+                }
+            }
+            let [honest, attacked] = &mut topics;
+            for copy in attacked.records.clone().iter().rev().take(20) {
+                attacked.write(copy);
+            }
+            assert_eq!(
+                attacked.outcome(),
+                honest.outcome(),
+                "seed {seed}, step {step}"
+            );
+            attacked.driver.crash();
+        }
+    }
+}
+
+#[test]
+fn signed_reports_from_a_fast_clock_count_and_so_do_those_after_its_repair() {
+    let mut topic = Topic::new();
+    require_signatures(&mut topic.driver);
+    for (sequence, ahead_ms) in (0..).zip([15_000, 15_000, 600_000, 0, 0]) {
+        let now_ms = T0 + sequence * 12_000;
+        topic.driver.advance_to(now_ms);
+        let sent = report("a", Clear, now_ms + ahead_ms, sequence);
+        topic.sign("a", SITE, topic.driver.encode(REPORT, &sent));
+        assert_eq!(
+            topic.driver.state(SITE).unwrap().votes[0].observed_at_ms,
+            now_ms
+        );
+    }
+    let too_far = report("a", Clear, T0 + 8 * 86_400_000, 9);
+    topic.sign("a", SITE, topic.driver.encode(REPORT, &too_far));
+    let letters = topic.driver.dead_letters();
+    assert_eq!(
+        Vec::from_iter(letters.iter().map(|one| &*one.reason)),
+        ["from-the-future"]
+    );
+}

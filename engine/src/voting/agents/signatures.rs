@@ -15,7 +15,7 @@ use common::{
 };
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::runtime::task::{
     epoch::Outputs,
@@ -172,7 +172,8 @@ pub(crate) struct ReplayGuard {
     floor_ms: i64,
     /// When the newest command was issued that this guard knows of.
     newest_ms: i64,
-    /// When each recently deleted object was deleted, by the hash of its key.
+    /// When each recently deleted object was deleted, by the hash of its key. With the hash of an agent as the seed: the latest
+    /// time that this agent's fast clock gave to a report about the object.
     deleted: BTreeMap<u64, i64>,
 }
 
@@ -224,18 +225,46 @@ impl ReplayGuard {
 
     /// Notes the deletion of an object. No report counts for longer than `longest_ms`.
     pub(crate) fn note_deletion(&mut self, key: &[u8], at_ms: i64, longest_ms: i64) {
-        let mut oldest_ms = at_ms.saturating_sub(longest_ms);
-        if self.deleted.len() >= MAX_REMEMBERED {
-            oldest_ms = oldest_ms.max(self.deleted.values().copied().min().unwrap_or(at_ms));
-        }
+        let oldest_ms = at_ms.saturating_sub(longest_ms);
         self.deleted.retain(|_, deleted_ms| *deleted_ms > oldest_ms);
-        self.deleted.insert(xxh3_64(key), at_ms);
+        self.remember_deletion(xxh3_64(key), at_ms);
+    }
+
+    /// Notes that a deleted object had a report that a fast clock has dated at `dated_ms`.
+    pub(crate) fn note_deleted_early_report(&mut self, key: &[u8], agent_hash: u64, dated_ms: i64) {
+        let hash = xxh3_64_with_seed(key, agent_hash);
+        let known_ms = self.deleted.get(&hash).copied();
+        self.remember_deletion(hash, known_ms.map_or(dated_ms, |ms| ms.max(dated_ms)));
+    }
+
+    fn remember_deletion(&mut self, hash: u64, at_ms: i64) {
+        if self.deleted.len() >= MAX_REMEMBERED {
+            let oldest_ms = self.deleted.values().copied().min();
+            self.deleted
+                .retain(|_, deleted_ms| Some(*deleted_ms) > oldest_ms);
+        }
+        self.deleted.insert(hash, at_ms);
     }
 
     /// Refuses a report that was observed before its object was deleted.
     #[inline]
-    pub(crate) fn admit_report(&self, key: &[u8], observed_at_ms: i64) -> Result<(), Rejected> {
-        if !self.deleted.is_empty() && self.deleted.get(&xxh3_64(key)) >= Some(&observed_at_ms) {
+    pub(crate) fn admit_report(
+        &self,
+        key: &[u8],
+        agent_id: &str,
+        dated_ms: i64,
+    ) -> Result<(), Rejected> {
+        if self.deleted.is_empty() {
+            return Ok(());
+        }
+        let hashes = [
+            xxh3_64(key),
+            xxh3_64_with_seed(key, xxh3_64(agent_id.as_bytes())),
+        ];
+        if hashes
+            .iter()
+            .any(|hash| self.deleted.get(hash) >= Some(&dated_ms))
+        {
             return Err(refuse(
                 "the report is older than the deletion of its object, so it may be a copy",
             ));

@@ -42,6 +42,8 @@ pub(crate) struct CheckApplied {
     pub(crate) is_new_outage: bool,
     /// Had the trouble in the report already reached its announced end?
     pub(crate) has_trouble_ended: bool,
+    /// Does the report say that an alert is over?
+    pub(crate) resolves_alert: bool,
 }
 
 impl<S: Scenario> Object<S> {
@@ -158,6 +160,7 @@ impl<S: Scenario> Object<S> {
         let old = old.filter(|old| !old.has_ended()).or(awaited).or(old);
         // Some monitors say when trouble began only in their first report of it.
         let open = old.filter(|old| old.is_trouble);
+        let resolves_alert = open.is_some_and(Check::is_alert) && !new.is_trouble && !is_excluded;
         new.began_at_ms = new.began_at_ms.or(open.and_then(|old| old.began_at_ms));
         let incident = self.incident.as_deref();
         let has_recurred = incident
@@ -182,6 +185,7 @@ impl<S: Scenario> Object<S> {
             is_trouble,
             is_new_outage,
             has_trouble_ended: expired.has_trouble_ended && !is_excluded,
+            resolves_alert,
         }
     }
 
@@ -279,7 +283,9 @@ impl<S: Scenario> Object<S> {
             let vote = Opinion::new("", agent_id, value, now_ms).with_weight(vote.weight);
             imagined.put_vote(imagined.position_of(agent_id), &vote, true, &report);
         }
-        self.override_.is_none()
+        self.override_
+            .as_ref()
+            .is_none_or(|set| set.ends_with_incident)
             && imagined.votes_for_alarm(scenario, now_ms)
             && self.votes_for_alarm(scenario, now_ms)
     }

@@ -13,7 +13,7 @@ use super::{MAX_WHY_BYTES, Object};
 use crate::voting::{
     agents::mutes::Mutes,
     scenario::{Scenario, VoteOf},
-    votes::{AnyTally as _, expiry},
+    votes::AnyTally as _,
 };
 
 /// Maximum number of withdrawals in one object.
@@ -97,6 +97,12 @@ impl<S: Scenario> Object<S> {
         self.exclusions
             .as_ref()
             .is_some_and(|all| all.held.contains(agent_id))
+    }
+
+    /// Is the vote of this agent held, or has an operator withdrawn it?
+    pub(crate) fn is_set_aside(&self, agent_id: &str) -> bool {
+        let all = self.exclusions.as_ref();
+        all.is_some_and(|all| all.held.contains(agent_id) || all.withdrawals.contains_key(agent_id))
     }
 
     /// Call this when a vote has stopped being fresh before its usual time.
@@ -183,7 +189,7 @@ impl<S: Scenario> Object<S> {
             let vote = self.votes.get(at);
             let agent_id = String::from_utf8_lossy(vote.agent).into_owned();
             // Checks have their own times.
-            let expires_ms = Some(expiry(vote.observed_at_ms, freshness_ms));
+            let expires_ms = Some(vote.expiry_ms(freshness_ms));
             let expires_ms = expires_ms.filter(|_| !self.has_checks_of(vote.agent));
             let is_fresh = expires_ms.is_none_or(|at_ms| at_ms > now_ms);
             let until_ms = self.excluded_until_ms(&agent_id, mutes, now_ms);

@@ -179,7 +179,7 @@ impl<S: Scenario> Object<S> {
         // If the decision depends on the time, votes lose their effect before they expire.
         let is_fading = scenario.decides_every_ms().is_some();
         let mut size = grace.bytes();
-        for (agent_id, check) in self.counted_checks() {
+        for (agent_id, check) in self.counted_checks(freshness_ms) {
             // A routine verdict, such as a ban, gets no grace period: an alarm that ends too early hides trouble, but a
             // ban that ends too late blocks a client.
             if check.validity != Validity::Freshness && is_routine::<S>(check.vote) {
@@ -210,17 +210,22 @@ impl<S: Scenario> Object<S> {
     }
 
     /// The checks of all agents whose vote counts, as they are awaited. A plain vote is a check without a name.
-    fn counted_checks(&self) -> Vec<(&str, Check)> {
+    fn counted_checks(&self, freshness_ms: i64) -> Vec<(&str, Check)> {
         let mut all = Vec::new();
         for vote in self.votes.iter().filter(|vote| vote.counted) {
             let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
             match self.checks.as_ref().and_then(|all| all.of(vote.agent)) {
                 None => {
                     let report = report_for::<S>(&vote.report);
+                    let validity = match vote.pace.lifetime_ms(freshness_ms) < freshness_ms {
+                        true => Validity::SilentAt(vote.expiry_ms(freshness_ms)),
+                        false => Validity::Freshness,
+                    };
                     all.push((
                         agent_id,
                         Check {
                             report,
+                            validity,
                             ..self.plain_check(&vote)
                         },
                     ));
@@ -298,16 +303,29 @@ impl<S: Scenario> Object<S> {
         if present == fresh || grace.awaited.is_empty() {
             return None;
         }
-        // Decide as if the awaited votes had been repeated now. The most serious check of an agent comes last.
-        let counted = self.counted_checks();
-        let counted = counted
-            .iter()
-            .map(|(id, check)| (*id, check, check.voted_at_ms()));
         let awaited = grace
             .awaited
             .iter()
-            .map(|((id, _), vote)| (&**id, &vote.check, now_ms));
-        let mut all = Vec::from_iter(counted.chain(awaited));
+            .map(|((id, _), vote)| (&**id, &vote.check));
+        (self.decide_with(scenario, awaited, now_ms) != fresh).then_some(present)
+    }
+
+    /// Decides as if these checks, each with its agent, had been repeated now.
+    pub(super) fn decide_with<'c>(
+        &self,
+        scenario: Judge<'_, S>,
+        repeated: impl Iterator<Item = (&'c str, &'c Check)>,
+        now_ms: i64,
+    ) -> Decision<S::Verdict> {
+        let counted = self.counted_checks(scenario.freshness_ms());
+        let counted = counted
+            .iter()
+            .map(|(id, check)| (*id, check, check.voted_at_ms()));
+        let mut all = Vec::from_iter(counted);
+        for (agent_id, check) in repeated {
+            all.push((agent_id, check, now_ms));
+        }
+        // The most serious check of an agent comes last.
         all.sort_by_cached_key(|(agent_id, check, at_ms)| {
             (*agent_id, seriousness::<S>(check), *at_ms)
         });
@@ -329,6 +347,6 @@ impl<S: Scenario> Object<S> {
             has_trouble: !imagined.trouble.is_empty(),
             ..self.case(scenario, now_ms)
         };
-        (scenario.decide_case(&case) != fresh).then_some(present)
+        scenario.decide_case(&case)
     }
 }

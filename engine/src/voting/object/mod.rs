@@ -19,13 +19,14 @@ use super::{
     scenario::{Case, Previous, Scenario, VoteOf, VoteValue, judge::Judge},
     silences::SilenceSchedule,
     votes::{
-        AnyTally as _, Ballot, Decision, Opinion, StoredValue, Votes, checks::Checks, expiry,
-        first_report::AlarmVotes,
+        AnyTally as _, Ballot, Decision, Opinion, StoredValue, VotePace, Votes, checks::Checks,
+        expiry, first_report::AlarmVotes, packed::VoteHead,
     },
 };
 use crate::voting::votes::first_report::TroubleThreshold;
 
 mod checks;
+pub(crate) mod early;
 pub(crate) mod events;
 pub(crate) mod exclusions;
 pub(crate) mod grace;
@@ -33,6 +34,7 @@ pub mod history;
 mod numbers;
 mod pruning;
 pub(crate) mod row;
+pub(crate) mod silent;
 mod stored;
 
 pub use super::votes::checks::Event;
@@ -69,8 +71,11 @@ pub struct OverrideRow {
     pub note: Option<String>,
     /// When the command was issued, in ms since 1970.
     pub set_at_ms: i64,
-    /// When the override expires, in ms since 1970; `None` if it stays until an operator ends it.
+    /// When the override expires, in ms since 1970; `None` if it has no fixed end.
     pub expires_at_ms: Option<i64>,
+    /// Does it dismiss the alarm of the open incident, and end with that? Rows have this in a section of its own.
+    #[serde(skip)]
+    pub ends_with_incident: bool,
 }
 
 /// The published state of an object.
@@ -125,6 +130,8 @@ pub struct Object<S: Scenario> {
     pub(crate) grace: Option<Box<grace::GracePeriod>>,
     /// When the last forwarded vote expires, in ms since 1970. It stays until no vote is awaited any more.
     pub(crate) copy_expiry_ms: Option<NonZeroI64>,
+    /// `None` unless signed reports have come from a fast clock.
+    pub(crate) early_reports: Option<Box<early::EarlyReports>>,
     tally: S::Tally,
 }
 
@@ -154,6 +161,8 @@ pub struct VotePosition {
     vote: Result<usize, usize>,
     /// What the existing vote has added to the tally; `None` if it does not count.
     ballot: Option<Ballot>,
+    /// The pace of the new vote.
+    pub(crate) pace: VotePace,
 }
 
 impl Default for VotePosition {
@@ -179,6 +188,7 @@ impl VotePosition {
         Self {
             vote: Err(at),
             ballot: None,
+            pace: VotePace::NONE,
         }
     }
 }
@@ -203,6 +213,7 @@ impl<S: Scenario> Default for Object<S> {
             exclusions: None,
             grace: None,
             copy_expiry_ms: None,
+            early_reports: None,
             tally: S::Tally::empty(),
         }
     }
@@ -223,10 +234,60 @@ impl<S: Scenario> Object<S> {
             std::cmp::Ordering::Greater => VoteOutcome::Newer(VotePosition {
                 vote: Ok(at),
                 ballot: vote.ballot(),
+                pace: self.pace_after(&vote, opinion),
             }),
             std::cmp::Ordering::Equal => VoteOutcome::Repeated,
             std::cmp::Ordering::Less => VoteOutcome::Outdated,
         }
+    }
+
+    /// The pace of the vote `new`, which replaces `old`.
+    #[inline(always)]
+    fn pace_after(&self, old: &VoteHead, new: &Opinion<'_, VoteOf<S>>) -> VotePace {
+        let vote = StoredValue::of(new.verdict);
+        if vote == old.verdict
+            && old
+                .pace
+                .is_confirmed_by(old.observed_at_ms, new.observed_at_ms)
+        {
+            return old.pace;
+        }
+        self.changed_pace(
+            old.pace,
+            (old.verdict, old.observed_at_ms),
+            (vote, new.observed_at_ms),
+        )
+    }
+
+    /// Like [`Self::pace_after`], for two votes with their times. A routine vote, such as a ban, counts for the whole freshness.
+    #[inline(never)]
+    fn changed_pace(
+        &self,
+        pace: VotePace,
+        (old, old_ms): (StoredValue, i64),
+        (new, new_ms): (StoredValue, i64),
+    ) -> VotePace {
+        if is_routine::<S>(old) || is_routine::<S>(new) {
+            VotePace::NONE
+        } else if self.is_trouble(old) || self.is_trouble(new) {
+            pace.after_other_report(old_ms, new_ms)
+        } else {
+            pace.after_repeat(old_ms, new_ms)
+        }
+    }
+
+    /// When the agent observed what it has last reported, in ms since 1970.
+    pub(crate) fn last_report_ms(&self, agent_id: &str) -> Option<i64> {
+        let vote = self.votes.head(self.votes.find(agent_id).ok()?);
+        let Some(agent) = self
+            .checks
+            .as_ref()
+            .and_then(|all| all.of(agent_id.as_bytes()))
+        else {
+            return Some(vote.observed_at_ms);
+        };
+        let times = agent.checks().iter().map(|check| check.observed_at_ms);
+        times.chain(agent.removed().map(|(at_ms, _)| at_ms)).max()
     }
 
     /// If `opinion` is a normal vote that replaces a fresh normal vote at `position`: the time between the two, in ms.
@@ -276,7 +337,11 @@ impl<S: Scenario> Object<S> {
     fn position_of(&self, agent_id: &str) -> VotePosition {
         let vote = self.votes.find(agent_id);
         let ballot = vote.ok().and_then(|at| self.votes.head(at).ballot());
-        VotePosition { vote, ballot }
+        VotePosition {
+            vote,
+            ballot,
+            pace: VotePace::NONE,
+        }
     }
 
     /// Stores a report as its agent's latest. `at` comes from [`Self::check`]. The vote counts if it is fresh at
@@ -290,7 +355,7 @@ impl<S: Scenario> Object<S> {
         now_ms: i64,
         report: &[u8],
     ) {
-        let counted = expiry(opinion.observed_at_ms, freshness_ms) > now_ms;
+        let counted = expiry(opinion.observed_at_ms, at.pace.lifetime_ms(freshness_ms)) > now_ms;
         let value = counted.then_some(opinion.verdict);
         self.set_vote(at, opinion, StoredValue::of(opinion.verdict), value, report);
     }
@@ -306,7 +371,8 @@ impl<S: Scenario> Object<S> {
         report: &[u8],
     ) {
         let counted = value.is_some();
-        self.votes.put(at.vote, opinion, verdict, counted, report);
+        self.votes
+            .put(at.vote, opinion, verdict, counted, at.pace, report);
         let weight = opinion.weight;
         // Most reports repeat the agent's previous vote.
         if counted && at.ballot == Some(Ballot { verdict, weight }) {
@@ -334,7 +400,7 @@ impl<S: Scenario> Object<S> {
         for at in 0..self.votes.len() {
             let vote = self.votes.head(at);
             if vote.counted
-                && expiry(vote.observed_at_ms, freshness_ms) <= now_ms
+                && vote.expiry_ms(freshness_ms) <= now_ms
                 && (self.checks.is_none() || !self.has_checks_of(self.votes.get(at).agent))
             {
                 if let Some(verdict) = vote.verdict.read::<VoteOf<S>>() {
@@ -378,7 +444,7 @@ impl<S: Scenario> Object<S> {
             .filter(|at| self.checks.is_none() || !self.has_checks_of(self.votes.get(*at).agent))
             .map(|at| self.votes.head(at))
             .filter(|vote| vote.counted)
-            .map(|vote| expiry(vote.observed_at_ms, freshness_ms))
+            .map(|vote| vote.expiry_ms(freshness_ms))
             .min();
         let checks = self.checks.as_ref().and_then(|checks| {
             let expiries = checks
@@ -446,6 +512,13 @@ impl<S: Scenario> Object<S> {
     fn fresh_vote(&self, scenario: Judge<'_, S>, now_ms: i64) -> Decision<S::Verdict> {
         match scenario.decide_case(&self.case(scenario, now_ms)) {
             Decision::NoQuorum if !scenario.is_normal_without_votes() => Decision::NoQuorum,
+            Decision::Verdict(verdict)
+                if self.incident.is_some()
+                    && verdict.severity() == Severity::Normal
+                    && self.may_alarm_go_on(scenario, now_ms) =>
+            {
+                Decision::NoQuorum
+            }
             Decision::Verdict(verdict) => Decision::Verdict(verdict),
             _ if !self.votes.has_counted() => self.without_votes(&scenario),
             undecided => undecided,
@@ -522,8 +595,8 @@ impl<S: Scenario> Object<S> {
         }
     }
 
-    /// The explanation in a state: the scenario's reason for the verdict, the events behind it, and the votes that do
-    /// not count.
+    /// The explanation in a state: the scenario's reason for the verdict, the events behind it, and the votes that are
+    /// missing or do not count.
     #[inline]
     fn why(&self, current: &CurrentState, scenario: Judge<'_, S>, now_ms: i64) -> Option<String> {
         let verdict = current.verdict.and_then(verdict_at::<S::Verdict>);
@@ -536,6 +609,11 @@ impl<S: Scenario> Object<S> {
             && let Some(events) = self.describe_events()
         {
             why = Some(why.map_or_else(String::new, |why| why + "; ") + &events);
+        }
+        if verdict.is_none()
+            && let Some(silence) = self.describe_silence()
+        {
+            why = Some(why.map_or_else(String::new, |why| why + "; ") + &silence);
         }
         match &self.exclusions {
             Some(exclusions) => Some(exclusions.explain(why)),
@@ -598,6 +676,11 @@ impl<S: Scenario> Object<S> {
         if let Some(now) = &self.current {
             TransitionHistory::add(&mut self.history, replaced.0.as_ref(), now, command);
         }
+    }
+
+    /// Ends the override if it only dismisses the alarm of an incident.
+    pub(crate) fn end_dismissal(&mut self) {
+        self.override_.take_if(|set| set.ends_with_incident);
     }
 
     /// Is the current verdict normal? `false` if it is undetermined, or if there is no state yet.

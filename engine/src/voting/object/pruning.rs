@@ -3,7 +3,7 @@
 use super::{Object, VotePosition};
 use crate::voting::{
     scenario::Scenario,
-    votes::{MAX_VOTES_BYTES, StoredVote, expiry},
+    votes::{MAX_VOTES_BYTES, StoredVote},
 };
 
 /// An object keeps this number of expired votes, so that operators see which agents have fallen silent.
@@ -60,7 +60,7 @@ impl<S: Scenario> Object<S> {
     fn is_fresh(&self, vote: &StoredVote<'_>, freshness_ms: i64, now_ms: i64) -> bool {
         (vote.counted || self.is_held(vote.agent))
             && (self.timer_ms.is_some_and(|due_ms| due_ms > now_ms)
-                || expiry(vote.observed_at_ms, freshness_ms) > now_ms
+                || vote.expiry_ms(freshness_ms) > now_ms
                 || self.has_checks_of(vote.agent))
     }
 

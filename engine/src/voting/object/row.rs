@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 
 use super::{
     CurrentState, Object, OverrideRow,
+    early::EarlyReports,
     events::EventAlarm,
     exclusions::Exclusions,
     grace::GracePeriod,
@@ -66,6 +67,10 @@ const WINDOWS_SECTION: u8 = 5;
 const EVENT_ALARM_SECTION: u8 = 6;
 /// The tag of the section with the [`ExactNumbers`].
 const NUMBERS_SECTION: u8 = 7;
+/// The tag of the empty section that stands for [`OverrideRow::ends_with_incident`].
+const DISMISSAL_SECTION: u8 = 8;
+/// The tag of the section with the [`EarlyReports`].
+const EARLY_SECTION: u8 = 9;
 /// Typical length of the head of a row, in bytes.
 const USUAL_HEAD_BYTES: usize = 32;
 
@@ -93,6 +98,8 @@ impl<S: Scenario> Value for Object<S> {
             || self.copy_expiry_ms.is_some()
             || self.last_change != ChangeId::NONE
             || self.has_exact_rate()
+            || self.override_.is_some()
+            || self.early_reports.is_some()
         {
             self.put_sections(out).unwrap_or_else(cannot);
         }
@@ -171,6 +178,7 @@ impl<S: Scenario> Value for Object<S> {
             last_change,
             copy_expiry_ms,
             event_alarm,
+            early_reports,
         } = read(bytes)?;
         let mut tally = S::Tally::empty();
         let mut trouble = AlarmVotes::default();
@@ -203,6 +211,7 @@ impl<S: Scenario> Value for Object<S> {
             last_change,
             copy_expiry_ms,
             event_alarm,
+            early_reports,
             tally,
         })
     }
@@ -223,6 +232,7 @@ impl<S: Scenario> Value for Object<S> {
             + self.exclusions.as_ref().map_or(0, |all| all.bytes())
             + self.grace.as_ref().map_or(0, |grace| grace.bytes())
             + self.schedule.as_ref().map_or(0, |one| one.bytes())
+            + self.early_reports.as_ref().map_or(0, |all| all.bytes())
     }
 
     fn stored_bytes(&self) -> usize {
@@ -275,6 +285,18 @@ impl<S: Scenario> Object<S> {
         if let Some(numbers) = self.exact_numbers() {
             sections.push(NUMBERS_SECTION);
             packed::put_bytes(&mut sections, &postcard::to_allocvec(&numbers)?);
+        }
+        if self
+            .override_
+            .as_ref()
+            .is_some_and(|set| set.ends_with_incident)
+        {
+            sections.push(DISMISSAL_SECTION);
+            packed::put_bytes(&mut sections, &[]);
+        }
+        if let Some(early) = &self.early_reports {
+            sections.push(EARLY_SECTION);
+            packed::put_bytes(&mut sections, &postcard::to_allocvec(early)?);
         }
         if !sections.is_empty() {
             out.push(SECTIONS_LAYOUT);
@@ -409,6 +431,7 @@ pub(crate) struct ObjectRow {
     pub(crate) last_change: ChangeId,
     pub(crate) copy_expiry_ms: Option<NonZeroI64>,
     pub(crate) event_alarm: Option<Box<EventAlarm>>,
+    pub(crate) early_reports: Option<Box<EarlyReports>>,
 }
 
 /// Can the object in this row have a part that is stored in a section?
@@ -502,6 +525,11 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     let event_alarm = take_prefix(&mut sections, EVENT_ALARM_SECTION)?;
     let event_alarm = event_alarm.map(|mut bytes| take(&mut bytes)).transpose()?;
     let numbers = take_prefix(&mut sections, NUMBERS_SECTION)?;
+    let is_dismissal = take_prefix(&mut sections, DISMISSAL_SECTION)?.is_some();
+    let early_reports = take_prefix(&mut sections, EARLY_SECTION)?;
+    let early_reports = early_reports
+        .map(|mut bytes| take(&mut bytes))
+        .transpose()?;
     if let Some(tag) = sections.first() {
         return Err(format!(
             "section {tag} was written by another version of this service"
@@ -542,7 +570,11 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
         last_change,
         copy_expiry_ms,
         event_alarm,
+        early_reports,
     };
+    if let Some(set) = &mut row.override_ {
+        set.ends_with_incident = is_dismissal;
+    }
     if let Some(mut bytes) = numbers {
         take::<ExactNumbers>(&mut bytes)?.add_to(&mut row);
     }

@@ -7,6 +7,7 @@ use common::{
     schema::Phase,
 };
 
+use super::lost_voters::{LostVoters, VoterRules};
 use crate::{
     runtime::{
         store::{OBJECT, Store},
@@ -49,6 +50,9 @@ pub struct Census {
     pub is_truncated: bool,
     /// When the count began, in ms since 1970.
     pub at_ms: i64,
+    /// The objects that have lost the voters that an alarm needs.
+    pub lost_voters: LostVoters,
+    rules: VoterRules,
     /// The key of the next row; `None` if all are counted.
     next: Option<Vec<u8>>,
     max_agents: usize,
@@ -57,9 +61,12 @@ pub struct Census {
 }
 
 impl Census {
-    /// Begins a count at `at_ms`. The `expected` agents are never left out.
-    pub fn new<'n>(expected: impl Iterator<Item = &'n String>, at_ms: i64) -> Self {
-        let agents: BTreeMap<_, _> = expected
+    /// Begins a count at `at_ms`. The expected agents of `rules` are never left out.
+    #[must_use]
+    pub fn new(rules: VoterRules, at_ms: i64) -> Self {
+        let agents: BTreeMap<_, _> = rules
+            .max_silence_ms
+            .keys()
             .map(|id| (id.clone(), AgentCounts::default()))
             .collect();
         Self {
@@ -67,6 +74,8 @@ impl Census {
             agents,
             is_truncated: false,
             at_ms,
+            lost_voters: LostVoters::default(),
+            rules,
             next: Some(vec![OBJECT]),
             in_alarms: BTreeMap::new(),
         }
@@ -101,6 +110,8 @@ impl Census {
             result = Object::<S>::decode(row).map(|mut object| {
                 object.set_threshold(TroubleThreshold::new(scenario.trouble_from()));
                 self.add(&object, scenario.freshness_ms());
+                self.lost_voters
+                    .add(&key[1..], &object, &self.rules, self.at_ms);
             });
             result.is_ok()
         })?;
@@ -156,7 +167,7 @@ impl Census {
     }
 }
 
-/// When the agent has last observed the object. Its vote can be later: a check that reaches its announced end votes again,
+/// When the agent has last observed the object. Its vote can be later: events that have ended vote for normal,
 /// although the agent may be dead by then.
 fn last_observed_ms<S: Scenario>(object: &Object<S>, vote: &StoredVote<'_>) -> i64 {
     let of_agent = object.checks.as_ref().and_then(|all| all.of(vote.agent));

@@ -37,12 +37,19 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let record = report.record;
         let agent_id = report.opinion.agent_id;
         let mut fields = self.codecs.checks.read(record.schema, record.datum)?;
-        if let Err(why) = fields.validate(report.opinion.observed_at_ms) {
+        if let Err(why) = fields.validate(report.dated_ms) {
             return Err(Rejected::new(
                 Reason::Malformed,
                 format!("agent {agent_id}: {why}"),
             ));
         }
+        // The end comes from the same clock as the observation.
+        let ahead_ms = report
+            .dated_ms
+            .saturating_sub(report.opinion.observed_at_ms);
+        fields.valid_until_ms = fields
+            .valid_until_ms
+            .map(|at_ms| at_ms.saturating_sub(ahead_ms));
         if fields.check_id.is_none() {
             fields.check_id = self.scenario.finding(report.decoded).map(finding_id);
         }
@@ -201,10 +208,10 @@ impl<S: Scenario> ScenarioProcessor<S> {
             object.note_awaited(opinion, check_id, report.record.value);
         }
         // A check makes no agent steady: Prometheus repeats a resolved alert for 15 minutes, and then falls silent.
-        self.note_heard(opinion, applied.is_trouble.is_some(), now_ms, || None);
+        self.note_heard(report, applied.is_trouble.is_some(), now_ms, || None);
         let mut found = Findings::expiry_at(applied.expires_at_ms);
         found.is_excluded_report = update.hold_if_muted(object, agent_id);
-        found.has_trouble_ended = applied.has_trouble_ended;
+        found.has_trouble_ended = applied.has_trouble_ended || applied.resolves_alert;
         found.add(self.note_check(update, object, &applied, is_excluded, report));
         if applied.expires_at_ms.is_none() || object.is_overfull() {
             object.prune();
@@ -226,6 +233,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let is_missed =
             applied.has_trouble_ended && update.clock.outages_at(update.now_ms).next().is_some();
         match applied.is_trouble {
+            None if applied.has_trouble_ended && !is_missed => {}
             None => self.count_late(update, Some(object), opinion),
             Some(_) if is_excluded => {}
             Some(true) if applied.is_new_outage => return update.begin_new_outage(object),

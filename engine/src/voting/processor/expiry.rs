@@ -44,6 +44,12 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         self.outputs.counts.expired_votes += expired.votes;
         found.was_active = expired.votes > 0 || object.incident.is_some();
         object.forget_expired_copies(self.now_ms);
+        let oldest_ms = self
+            .now_ms
+            .saturating_sub(self.processor.longest_lifetime_ms());
+        object
+            .early_reports
+            .take_if(|all| all.forget_before(oldest_ms));
         object.prune();
         let has_acknowledgement_ended = self.end_incident_if_over(object);
         found.must_publish = has_acknowledgement_ended || expired.note;
@@ -98,23 +104,27 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
 
     /// Moves a timer that would fire soon and find nothing expired, because the agents have reported again. This saves
     /// a write: the object's row is written now in any case, but would later be written only for the timer.
+    /// `expiry_ms` is that of the new vote, if there is one.
     #[inline(always)]
-    pub(super) fn postpone_timer(&mut self, object: &mut Object<S>) {
-        if object.timer_ms < Some(self.soon_ms()) {
-            self.move_timer_to_first_expiry(object);
+    pub(super) fn postpone_timer(&mut self, object: &mut Object<S>, expiry_ms: Option<i64>) {
+        let soon_ms = self.soon_ms(expiry_ms.unwrap_or(i64::MAX));
+        if object.timer_ms < Some(soon_ms) {
+            self.move_timer_to_first_expiry(object, soon_ms);
         }
     }
 
     /// A timer is worth postponing if it is due before this time, in ms since 1970. With less than a quarter of the
-    /// freshness, slow agents would not report in that span. With more, timers would move more often.
+    /// freshness, slow agents would not report in that span. With more, timers would move more often. A steady vote can
+    /// expire much earlier, at `expiry_ms`, and its agent reports within half of that time.
     #[inline(always)]
-    fn soon_ms(&self) -> i64 {
+    fn soon_ms(&self, expiry_ms: i64) -> i64 {
         let quarter_ms = self.processor.scenario.freshness_ms() / 4;
-        self.now_ms.saturating_add(quarter_ms)
+        let half_ms = expiry_ms.wrapping_sub(self.now_ms) >> 1;
+        self.now_ms.saturating_add(quarter_ms.min(half_ms))
     }
 
     #[inline(never)]
-    fn move_timer_to_first_expiry(&mut self, object: &mut Object<S>) {
+    fn move_timer_to_first_expiry(&mut self, object: &mut Object<S>, soon_ms: i64) {
         let scenario = &self.processor.scenario;
         // These features need timers at times that `first_expiry_ms` does not know.
         let has_other_times = object.incident.is_some()
@@ -126,7 +136,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             return;
         }
         if let Some(first_ms) = object.first_expiry_ms(scenario.freshness_ms())
-            && first_ms > self.soon_ms()
+            && first_ms > soon_ms
         {
             self.cancel_timer(object);
             object.timer_ms = None;

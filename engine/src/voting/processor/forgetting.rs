@@ -32,6 +32,10 @@ impl<S: Scenario> Object<S> {
             }
             since_ms = since_ms.max(expiry(vote.observed_at_ms, freshness_ms));
         }
+        // Until then, a copy of a signed report from a fast clock would count.
+        for (_, dated_ms) in self.early_reports.iter().flat_map(|all| all.latest_times()) {
+            since_ms = since_ms.max(expiry(dated_ms, freshness_ms));
+        }
         Some(since_ms)
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     voting::{
         object::{Object, VotePosition, verdict_at},
         scenario::{Scenario, VoteOf},
-        votes::{Measurement, Opinion, first_report::FirstAlarmReport},
+        votes::{Decision, Measurement, Opinion, first_report::FirstAlarmReport},
     },
 };
 
@@ -211,7 +211,23 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             return false;
         };
         self.end_incident(*incident, Event::Over, None);
+        object.end_dismissal();
         object.acknowledgement.take().is_some()
+    }
+
+    /// Ends the override that dismisses an alarm, if the votes are for a more serious one.
+    #[cold]
+    pub(super) fn end_outdated_dismissal(&self, object: &mut Object<S>) {
+        if object
+            .override_
+            .as_ref()
+            .is_some_and(|set| set.ends_with_incident)
+            && let Some(incident) = &object.incident
+            && let Decision::Verdict(verdict) = object.vote(self.processor.judge(), self.now_ms)
+            && verdict.severity() > incident.severity
+        {
+            object.end_dismissal();
+        }
     }
 
     /// Ends the incident of an outage whose end was not reported, so that the present alarm gets its own.
@@ -222,6 +238,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             return Findings::default();
         };
         self.end_incident(*incident, Event::Over, None);
+        object.end_dismissal();
         object.acknowledgement = None;
         object.evidence = None;
         if let Some(checks) = &mut object.checks {
@@ -271,8 +288,8 @@ pub(super) fn ends_silent_incident<S: Scenario>(object: &Object<S>, found: &Find
     has_last_trouble_ended(object, found) && is_in_phase(object, Phase::AgentsSilent)
 }
 
-/// Has the last trouble just reached its announced end? That ends the incident even without a quorum, which is missing
-/// if the checks of the other agents have ended long before.
+/// Has the last alert just been resolved, or reached its announced end? That ends the incident even without a quorum, which is
+/// missing if the alerts of the other agents have expired before.
 #[inline]
 fn has_last_trouble_ended<S: Scenario>(object: &Object<S>, found: &Findings) -> bool {
     let grace = object.grace.as_ref();

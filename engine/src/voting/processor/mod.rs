@@ -31,6 +31,7 @@ mod catch_up;
 pub mod census;
 mod changes;
 mod checks;
+mod clocks;
 mod commands;
 mod evidence;
 mod expiry;
@@ -39,6 +40,7 @@ mod forgetting;
 mod incidents;
 pub(crate) mod keys;
 pub mod late;
+pub mod lost_voters;
 mod mutes;
 mod new_rules;
 mod partition;
@@ -50,7 +52,7 @@ mod silences;
 mod update;
 pub mod view;
 
-pub use reports::check_time;
+pub use clocks::check_time;
 
 /// By default, a report counts for at most a week, whatever it says; in ms.
 const MAX_VALIDITY_MS: i64 = 7 * 86_400_000;
@@ -244,7 +246,7 @@ pub struct ScenarioProcessor<S: Scenario> {
 }
 
 impl<S: Scenario> ScenarioProcessor<S> {
-    /// Creates a processor. Reports observed more than `max_skew_ms` in the future are rejected.
+    /// Creates a processor. Reports observed more than `max_skew_ms` in the future count from their arrival.
     #[must_use]
     pub fn new(scenario: Arc<S>, codecs: Arc<Codecs<S>>, max_skew_ms: i64) -> Self {
         Self {
@@ -431,7 +433,7 @@ impl<S: Scenario> TaskProcessor for ScenarioProcessor<S> {
         let opinion = checked_opinion(&*self.scenario, &report).ok()?;
         Some(ProducerTime {
             at_ms: opinion.observed_at_ms,
-            is_by_instance: reports::is_dated_by_the_api(&opinion),
+            is_by_instance: clocks::is_dated_by_the_api(&opinion),
         })
     }
 

@@ -102,9 +102,13 @@ pub(super) fn adopt_notes<S: Scenario>(object: &mut Object<S>, state: &ObjectSta
             note: set.note,
             set_at_ms: set.set_at_ms,
             expires_at_ms: set.expires_at_ms,
+            ends_with_incident: set.ends_with_incident,
         }))
     });
     let open = state.incident.clone().filter(|one| !one.is_over(now_ms));
+    if open.is_none() {
+        object.end_dismissal();
+    }
     let acknowledgement = state.acknowledgement.clone();
     let is_over = state.incident.is_some() && open.is_none();
     object.acknowledgement = acknowledgement

@@ -1,12 +1,9 @@
 //! Processes the reports of agents: decodes a report, finds its place in the object, and stores it as the agent's vote.
 
-use common::{
-    process::time::other_unit,
-    schema::{Capability, Cause, CheckFields, urls::hide_queries},
-};
+use common::schema::{Capability, Cause, CheckFields, urls::hide_queries};
 
 use super::{
-    ScenarioProcessor, evidence,
+    ScenarioProcessor, check_time, evidence,
     findings::Findings,
     keys::{key_without_query, other_spelling, same_key},
     late::LateReport,
@@ -15,10 +12,13 @@ use super::{
 use crate::{
     runtime::task::processor::{Context, Failure, Reason, Record, Rejected},
     voting::{
-        agents::signatures::count_signature_failure,
-        object::{Object, VoteOutcome, VotePosition},
+        agents::signatures::{count_signature_failure, refuse},
+        object::{
+            Object, VoteOutcome, VotePosition,
+            early::{Novelty, SignedReport},
+        },
         scenario::{Scenario, VoteOf, VoteValue as _, checked_opinion},
-        votes::{MAX_VOTES_BYTES, Opinion, StoredValue},
+        votes::{MAX_VOTES_BYTES, Opinion, StoredValue, VotePace},
     },
 };
 
@@ -30,6 +30,15 @@ pub(super) struct AgentReport<'a, 'r, S: Scenario> {
     pub(super) decoded: &'a S::Read<'r>,
     /// What the scenario reads in the fields: who votes for what, about which object.
     pub(super) opinion: &'a Opinion<'a, VoteOf<S>>,
+    /// The time of the observation by the agent's clock, in ms since 1970. If that is fast, the opinion has an earlier time.
+    pub(super) dated_ms: i64,
+}
+
+impl<S: Scenario> AgentReport<'_, '_, S> {
+    /// Does it come from a fast clock?
+    pub(super) fn is_early(&self) -> bool {
+        self.dated_ms != self.opinion.observed_at_ms
+    }
 }
 
 /// What a report means for its object.
@@ -69,8 +78,9 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let report = report.as_ref().map_err(|e| Rejected::from(e.clone()))?;
         let opinion = checked_opinion(&*self.scenario, report);
         let mut opinion = opinion.map_err(|why| Rejected::new(Reason::Refused, why))?;
-        if opinion.observed_at_ms > context.now_ms {
-            opinion.observed_at_ms = self.corrected_time_ms(&opinion, context.now_ms);
+        let dated_ms = opinion.observed_at_ms;
+        if dated_ms > context.now_ms && dated_ms > self.latest_ms(context.now_ms) {
+            opinion.observed_at_ms = self.corrected_time_ms(record.key, &opinion, context)?;
         }
         if !self.weights.is_empty() && opinion.weight == 1 {
             opinion.weight = self.weights.get(opinion.agent_id).copied().unwrap_or(1);
@@ -83,6 +93,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             record,
             decoded: report,
             opinion: &opinion,
+            dated_ms,
         };
         let result = self.vote(&report, context);
         if let Err(Failure::Rejected(why)) = &result {
@@ -92,24 +103,6 @@ impl<S: Scenario> ScenarioProcessor<S> {
             }
         }
         result
-    }
-
-    /// The time of a report that is dated in the future. If the API has dated it by a clock that is ahead, the agent is not
-    /// to blame, so the report counts from its arrival. A signed report keeps its time: otherwise each replayed copy of it
-    /// would count as new.
-    #[inline(always)]
-    fn corrected_time_ms(&self, opinion: &Opinion<'_, VoteOf<S>>, now_ms: i64) -> i64 {
-        let is_ahead = opinion.observed_at_ms > self.latest_ms(now_ms);
-        if is_ahead && self.keys.is_none() && is_dated_by_the_api(opinion) {
-            now_ms
-        } else {
-            opinion.observed_at_ms
-        }
-    }
-
-    /// The latest time that a report may have at `now_ms`.
-    pub(super) fn latest_ms(&self, now_ms: i64) -> i64 {
-        now_ms.saturating_add(self.max_skew_ms)
     }
 
     /// Applies a report to its object. A report that is rejected has changed no object.
@@ -128,10 +121,14 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let (mut update, objects) = ObjectUpdate::begin(self, report.record.key, context);
         update.is_copy = is_forwarded;
         let entry = objects.entry(report.record.key)?;
-        let placement = match entry.get() {
+        let mut placement = match entry.get() {
             Some(object) => self.place(report, object, &update)?,
             None => self.place_in_new_object(report, &update)?,
         };
+        let mut early = None;
+        if self.keys.is_some() {
+            early = Self::guard_signed(report, entry.get(), &mut placement)?;
+        }
         if is_forwarded && let Some(object) = entry.get() {
             self.note_trouble_in_backlog(object, report.opinion, &update);
         }
@@ -144,9 +141,48 @@ impl<S: Scenario> ScenarioProcessor<S> {
             Placement::Check(fields) => self.vote_on_check(&mut update, entry, report, fields)?,
             Placement::Repeated => update.outputs.counts.repeated_reports += 1,
             Placement::Outdated => update.outputs.counts.outdated_reports += 1,
-            Placement::OtherKey(key) => context.process_under(key),
+            Placement::OtherKey(key) => {
+                context.process_under(key);
+                return Ok(());
+            }
+        }
+        if let Some(early) = early
+            && let Some(object) = entry.get_mut()
+        {
+            object.early_reports.get_or_insert_default().add(early);
         }
         Ok(())
+    }
+
+    /// Keeps a signed report from counting twice although a fast clock has dated it. Returns the report if the object must
+    /// remember it.
+    #[inline(never)]
+    fn guard_signed(
+        report: &AgentReport<'_, '_, S>,
+        object: Option<&Object<S>>,
+        placement: &mut Placement,
+    ) -> Result<Option<SignedReport>, Rejected> {
+        let known = object.and_then(|object| object.early_reports.as_deref());
+        let check_id = match placement {
+            _ if known.is_none() && !report.is_early() => return Ok(None),
+            Placement::Vote(_) => "",
+            Placement::Check(fields) => fields.check_id.as_deref().unwrap_or_default(),
+            Placement::Repeated | Placement::Outdated | Placement::OtherKey(_) => return Ok(None),
+        };
+        let opinion = report.opinion;
+        let order = (report.dated_ms, opinion.sequence);
+        let signed = SignedReport::new(opinion.agent_id, check_id, order, report.is_early());
+        match known.map_or(Novelty::New, |known| known.judge(signed)) {
+            Novelty::New => Ok(signed.is_early.then_some(signed)),
+            Novelty::Repeated => {
+                *placement = Placement::Repeated;
+                Ok(None)
+            }
+            Novelty::MayBeCopy => Err(refuse(format_args!(
+                "the report may be a copy, because the clock of agent {:?} was ahead, and has used this time before",
+                opinion.agent_id
+            ))),
+        }
     }
 
     /// Checks what can be checked without the object: the report's signature, its key and its time.
@@ -164,7 +200,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 .check_report(opinion.agent_id, record.value, signature.as_ref())?;
             self.partition
                 .replays()
-                .admit_report(record.key, opinion.observed_at_ms)?;
+                .admit_report(record.key, opinion.agent_id, report.dated_ms)?;
         }
         same_key::<S>(record.key, opinion.object_id)?;
         check_time(
@@ -236,15 +272,19 @@ impl<S: Scenario> ScenarioProcessor<S> {
         &self,
         update: &mut ObjectUpdate<'_, S>,
         object: &mut Object<S>,
-        slot: VoteSlot,
+        mut slot: VoteSlot,
         report: &AgentReport<'_, '_, S>,
     ) -> Findings {
         let opinion = report.opinion;
         let now_ms = update.now_ms;
         let freshness_ms = self.scenario.freshness_ms();
-        let expires_at_ms = opinion.observed_at_ms.saturating_add(freshness_ms);
+        if !update.has_sender_times {
+            slot.position.pace = VotePace::NONE;
+        }
+        let lifetime_ms = slot.position.pace.lifetime_ms(freshness_ms);
+        let expires_at_ms = opinion.observed_at_ms.saturating_add(lifetime_ms);
         let is_fresh = expires_at_ms > now_ms;
-        self.note_heard(opinion, is_fresh, now_ms, || {
+        self.note_heard(report, is_fresh, now_ms, || {
             object.renewal_ms(slot.position, opinion)
         });
         object.apply(
@@ -278,15 +318,15 @@ impl<S: Scenario> ScenarioProcessor<S> {
     #[inline(always)]
     pub(super) fn note_heard(
         &self,
-        opinion: &Opinion<'_, VoteOf<S>>,
+        report: &AgentReport<'_, '_, S>,
         is_fresh: bool,
         now_ms: i64,
         renewal_ms: impl FnOnce() -> Option<i64>,
     ) {
         if let Some(activity) = &self.activity {
             activity.heard(
-                opinion.agent_id,
-                opinion.observed_at_ms,
+                report.opinion.agent_id,
+                report.dated_ms,
                 is_fresh,
                 now_ms,
                 renewal_ms,
@@ -395,44 +435,6 @@ impl<S: Scenario> ScenarioProcessor<S> {
             );
         }
     }
-}
-
-/// Has the API filled in the report's time? It then uses the time of arrival twice: as `observed_at_ms`, and in
-/// microseconds as the sequence number, to which it adds the report's index in its request.
-pub(super) fn is_dated_by_the_api<V>(opinion: &Opinion<'_, V>) -> bool {
-    (0..1_000).contains(&(opinion.sequence / 1_000).saturating_sub(opinion.observed_at_ms))
-}
-
-/// Rejects an observation from the future, and a time that is not in milliseconds.
-///
-/// # Errors
-/// Says what is wrong with the time.
-#[inline]
-pub fn check_time(
-    agent_id: &str,
-    observed_at_ms: i64,
-    now_ms: i64,
-    max_skew_ms: i64,
-) -> Result<(), Rejected> {
-    if let Some(unit) = other_unit(observed_at_ms) {
-        return Err(Rejected::new(
-            Reason::Malformed,
-            format!(
-                "agent {agent_id} reported the time {observed_at_ms}, which seems to be in {unit}: \
-                     it must be in milliseconds since 1970"
-            ),
-        ));
-    }
-    let ahead_ms = observed_at_ms.saturating_sub(now_ms);
-    if ahead_ms <= max_skew_ms {
-        return Ok(());
-    }
-    Err(Rejected::new(
-        Reason::FromTheFuture,
-        format!(
-            "agent {agent_id} reported an observation {ahead_ms} ms in the future, more than the {max_skew_ms} ms allowed: check its clock"
-        ),
-    ))
 }
 
 pub(super) fn full(agent_id: &str) -> Rejected {

@@ -35,6 +35,8 @@ pub(crate) struct ObjectUpdate<'a, S: Scenario> {
     pub(crate) is_copy: bool,
     /// Can all instances read rows with real numbers?
     pub(super) has_real_numbers: bool,
+    /// Do all instances have [`Capability::SenderTimes`]?
+    pub(super) has_sender_times: bool,
     pub(crate) clock: &'a LogClock,
     pub(super) timers: &'a mut Timers,
     pub(crate) outputs: &'a mut Outputs,
@@ -56,6 +58,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             command: None,
             is_copy: false,
             has_real_numbers: context.all_have(Capability::RealNumbers),
+            has_sender_times: context.all_have(Capability::SenderTimes),
             clock: context.clock,
             timers: &mut *context.timers,
             outputs: &mut *context.outputs,
@@ -90,7 +93,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             found.add(self.expire(object));
             found.next_ms = self.next_expiry_ms(object);
         } else {
-            self.postpone_timer(object);
+            self.postpone_timer(object, found.next_ms);
         }
         if has_state && (is_due || object.current.is_none()) {
             found.add(self.apply_silences(object, cause));
@@ -121,6 +124,9 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
     /// state, which must be published. The new state is added to the object's history.
     #[inline(always)]
     fn decide(&mut self, object: &mut Object<S>, cause: Cause, found: &Findings) -> bool {
+        if object.override_.is_some() {
+            self.end_outdated_dismissal(object);
+        }
         let scenario = self.processor.judge();
         let must_publish =
             found.must_publish || found.has_new_events || ends_silent_incident(object, found);

@@ -497,6 +497,7 @@ fn override_<S: Scenario>(row: &OverrideRow) -> Override {
         note: row.note.clone(),
         set_at_ms: row.set_at_ms,
         expires_at_ms: row.expires_at_ms,
+        ends_with_incident: row.ends_with_incident,
     }
 }
 

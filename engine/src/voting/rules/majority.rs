@@ -30,7 +30,7 @@ use crate::voting::votes::{AnyTally, Decision, Opinion, Tally};
 #[command(next_help_heading = "Vote")]
 #[group(skip)]
 pub struct Rules {
-    /// How long a report counts; the vote of an agent that is silent for longer expires
+    /// How long a report counts, unless it says so itself; a steadily repeated vote expires after three missed repeats
     #[arg(long, env = "FRESHNESS", value_name = "DURATION", default_value = "60s", value_parser = common::process::time::parse_duration)]
     pub freshness: Duration,
     /// Minimum number of fresh votes for a verdict; with fewer, the state is UNDETERMINED. With 0, an object without votes

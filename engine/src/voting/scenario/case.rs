@@ -6,7 +6,6 @@ use super::{Histogram, Scenario, VoteOf, judge::Judge};
 use crate::voting::votes::{
     StoredVote, Votes,
     checks::{AgentChecks, Checks},
-    expiry,
     first_report::TroubleThreshold,
 };
 
@@ -99,7 +98,7 @@ impl<'c, S: Scenario> Case<'c, S> {
     /// An agent with several checks or findings has the report of its most serious one. These are left out:
     ///
     /// - the reports of muted agents
-    /// - a report of trouble that has passed its `valid_until_ms`, or has too few events
+    /// - a report of trouble with too few events
     /// - a stored report that no longer fits [`Scenario::Report`], or that Kafka has lost
     pub fn reports(&self) -> impl Iterator<Item = S::Report> + use<'c, S> {
         self.reports_for(|_| true)
@@ -173,7 +172,7 @@ fn is_fresh(
     if !vote.counted {
         return false;
     }
-    expiry(vote.observed_at_ms, freshness_ms) > now_ms || checks_of(checks, vote).is_some()
+    vote.expiry_ms(freshness_ms) > now_ms || checks_of(checks, vote).is_some()
 }
 
 impl<S: Scenario<Tally = Histogram>> Case<'_, S> {

@@ -64,7 +64,7 @@ impl<'a, S: Scenario> Judge<'a, S> {
         decoder.decode(&*registry.known(id)?, datum).ok()
     }
 
-    /// Does the vote say what its report says? After the announced end of its trouble, or with too few events, it does not.
+    /// Does the vote say what its report says? With too few events, it does not.
     pub(super) fn follows_report(self, vote: &StoredVote<'_>) -> bool {
         let reported = || {
             let (decoder, registry) = self.reader?;

@@ -237,7 +237,7 @@ pub trait Scenario: Sized + Send + Sync + 'static {
         schema::PER_SECOND
     }
 
-    /// How long a vote counts after its observation, in ms.
+    /// How long a vote counts after its observation, in ms. One that its agent has repeated steadily can expire earlier.
     fn freshness_ms(&self) -> i64;
 
     /// Decides the state from the fresh votes. A scenario with neither this nor [`Self::decide_case`] does not build.

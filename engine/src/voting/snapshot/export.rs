@@ -1,13 +1,13 @@
 //! Converts a row to an [`ExportedObject`]. This needs no scenario, so a program can export rows that it would misread.
 
 use anyhow::{Error, Result};
-use common::schema::{Override, UNDETERMINED, number};
+use common::schema::{UNDETERMINED, number};
 
 use super::{
     Vocabulary,
     object::{
         ExportedAwaited, ExportedCheck, ExportedGrace, ExportedHistory, ExportedObject,
-        ExportedRecord, ExportedState, ExportedTransition, ExportedVote,
+        ExportedOverride, ExportedRecord, ExportedState, ExportedTransition, ExportedVote,
     },
 };
 use crate::voting::{
@@ -37,6 +37,7 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
         grace: stored_grace,
         copy_expiry_ms,
         event_alarm,
+        early_reports,
         schedule,
         // After an import, all objects are compared with the present mutes and silences.
         last_change: _,
@@ -54,12 +55,13 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
             version: current.version,
         }),
         timer_ms,
-        override_: override_.map(|set| Override {
+        override_: override_.map(|set| ExportedOverride {
             verdict: name(set.verdict, &names.verdicts),
             operator: set.operator,
             note: set.note,
             set_at_ms: set.set_at_ms,
             expires_at_ms: set.expires_at_ms,
+            ends_with_incident: set.ends_with_incident,
         }),
         acknowledgement,
         silence,
@@ -71,6 +73,7 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
         grace: stored_grace.map(|stored| grace(&stored, names)),
         copy_expiry_ms,
         event_alarm,
+        early_reports,
         trouble_lasted_ms: checks.and_then(|checks| checks.trouble_lasted_ms),
         votes,
     })
@@ -110,6 +113,7 @@ fn votes(row: &ObjectRow, names: &Vocabulary) -> Result<Vec<ExportedVote>> {
             observed_at_ms: vote.observed_at_ms,
             sequence: vote.sequence,
             counted: vote.counted,
+            pace: vote.pace,
             report: Some(vote.report.concat())
                 .filter(|report| !report.is_empty())
                 .map(|report| ExportedRecord::of(&report))

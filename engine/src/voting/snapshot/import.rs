@@ -162,6 +162,7 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
                 note: set.note,
                 set_at_ms: set.set_at_ms,
                 expires_at_ms: set.expires_at_ms,
+                ends_with_incident: set.ends_with_incident,
             }));
         }
         object.history = exported
@@ -171,6 +172,7 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             .flatten();
         object.copy_expiry_ms = exported.copy_expiry_ms;
         object.event_alarm = exported.event_alarm;
+        object.early_reports = exported.early_reports;
         object.grace = exported.grace.map(|grace| Box::new(self.grace(grace)));
         for vote in &exported.votes {
             self.add_vote(&mut object, vote)
@@ -290,9 +292,14 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
         let opinion = Opinion::new("", agent_id, value, vote.observed_at_ms)
             .with_weight(vote.weight)
             .with_sequence(vote.sequence);
-        object
-            .votes
-            .put(Err(position), &opinion, value, vote.counted, &report);
+        object.votes.put(
+            Err(position),
+            &opinion,
+            value,
+            vote.counted,
+            vote.pace,
+            &report,
+        );
         object.trouble.make_room(position);
         if let Some(at_ms) = vote.first_trouble_ms {
             let vote = to_u32(position);

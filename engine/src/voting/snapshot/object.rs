@@ -5,15 +5,20 @@ use std::num::NonZeroI64;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use common::{
     avro::wire,
-    schema::{Acknowledgement, Basis, Cause, Evidence, Incident, Override, Silence},
+    schema::{Acknowledgement, Basis, Cause, Evidence, Incident, Silence},
 };
 use serde::{Deserialize, Serialize};
 
 use super::Vocabulary;
 use crate::voting::{
-    object::{events::EventAlarm, exclusions::Exclusions, history::HistoryCommand},
+    object::{
+        early::EarlyReports, events::EventAlarm, exclusions::Exclusions, history::HistoryCommand,
+    },
     silences::SilenceSchedule,
-    votes::checks::{Events, Recurrence, Validity, Window},
+    votes::{
+        VotePace,
+        checks::{Events, Recurrence, Validity, Window},
+    },
 };
 
 /// All that is stored about an object, with names instead of indexes.
@@ -24,7 +29,7 @@ pub struct ExportedObject {
     pub(super) state: Option<ExportedState>,
     pub(super) timer_ms: Option<i64>,
     #[serde(rename = "override", skip_serializing_if = "Option::is_none")]
-    pub(super) override_: Option<Override>,
+    pub(super) override_: Option<ExportedOverride>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) acknowledgement: Option<Box<Acknowledgement>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -47,7 +52,21 @@ pub struct ExportedObject {
     pub(super) copy_expiry_ms: Option<NonZeroI64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) event_alarm: Option<Box<EventAlarm>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) early_reports: Option<Box<EarlyReports>>,
     pub(super) votes: Vec<ExportedVote>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ExportedOverride {
+    pub(super) verdict: String,
+    pub(super) operator: Option<String>,
+    pub(super) note: Option<String>,
+    pub(super) set_at_ms: i64,
+    pub(super) expires_at_ms: Option<i64>,
+    /// A file's checksum covers the lines as they are written again, so a new field must be left out by default.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) ends_with_incident: bool,
 }
 
 impl ExportedObject {
@@ -154,6 +173,8 @@ pub(super) struct ExportedVote {
     pub(super) observed_at_ms: i64,
     pub(super) sequence: i64,
     pub(super) counted: bool,
+    #[serde(default, skip_serializing_if = "VotePace::is_none")]
+    pub(super) pace: VotePace,
     /// `None` if the vote was recovered from the states topic.
     pub(super) report: Option<ExportedRecord>,
     /// Set for the agent that has reported the present trouble first.

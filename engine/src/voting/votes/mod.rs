@@ -15,10 +15,12 @@ use crate::runtime::store::hash_index::to_u32;
 pub(crate) mod checks;
 pub(crate) mod first_report;
 mod opinion;
+mod pace;
 pub(crate) mod packed;
 mod value;
 
 pub use opinion::{AnyTally, Decision, Measurement, Opinion, Tally};
+pub(crate) use pace::VotePace;
 pub(crate) use value::StoredValue;
 
 /// Maximum size of all fresh reports about an object, in bytes. It ensures that the object's row and its published state,
@@ -57,11 +59,19 @@ pub(crate) struct StoredVote<'v> {
     pub(crate) weight: u32,
     /// Is the vote in the tally?
     pub(crate) counted: bool,
+    /// The pace at which the agent repeats it.
+    pub(crate) pace: VotePace,
     /// The original report in two parts: the common prefix and the rest.
     pub(crate) report: [&'v [u8]; 2],
 }
 
 impl StoredVote<'_> {
+    /// See [`VoteHead::expiry_ms`].
+    #[inline(always)]
+    pub(crate) fn expiry_ms(&self, freshness_ms: i64) -> i64 {
+        expiry(self.observed_at_ms, self.pace.lifetime_ms(freshness_ms))
+    }
+
     /// Upper limit for the size of a vote with this report in a row, in bytes.
     pub(crate) fn estimate(agent_id: &str, report: &[u8]) -> usize {
         agent_id.len() + report.len() + VOTE_BYTES
@@ -74,6 +84,12 @@ impl StoredVote<'_> {
 }
 
 impl VoteHead {
+    /// When the vote expires, in ms since 1970, unless its agent has checks.
+    #[inline(always)]
+    pub(crate) fn expiry_ms(&self, freshness_ms: i64) -> i64 {
+        expiry(self.observed_at_ms, self.pace.lifetime_ms(freshness_ms))
+    }
+
     /// What the vote has added to the tally; `None` if it does not count.
     pub(crate) fn ballot(&self) -> Option<Ballot> {
         self.counted.then_some(Ballot {
@@ -312,6 +328,7 @@ impl Votes {
         opinion: &Opinion<'_, V>,
         verdict: StoredValue,
         counted: bool,
+        pace: VotePace,
         report: &[u8],
     ) {
         let agent = opinion.agent_id.as_bytes();
@@ -337,6 +354,7 @@ impl Votes {
             weight: opinion.weight,
             verdict,
             counted,
+            pace,
             has_prefix,
             agent_in_report,
             agent_at: agent_at.map_or(0, |at| to_u32(at - (report.len() - rest.len()))),
@@ -505,6 +523,7 @@ fn read<'v>(votes: &mut &'v [u8], prefix: &'v [u8]) -> Option<StoredVote<'v>> {
         verdict: head.verdict,
         weight: head.weight,
         counted: head.counted,
+        pace: head.pace,
         report: [prefix, rest],
     })
 }

@@ -8,11 +8,12 @@
 //!    them needs more
 //! 4. the weight in four bytes, unless it is 1
 //! 5. the vote as a double, if it is a number that the index does not stand for
-//! 6. the time and the sequence number, in as few bytes as possible
+//! 6. the [`VotePace`] in two bytes, if one is known
+//! 7. the time and the sequence number, in as few bytes as possible
 //!
 //! All numbers are little-endian.
 
-use super::StoredValue;
+use super::{StoredValue, VotePace};
 
 /// Flag: the vote is in the tally.
 pub(super) const COUNTED: u8 = 1;
@@ -21,11 +22,12 @@ const AGENT_IN_REPORT: u8 = 1 << 2;
 const WEIGHTED: u8 = 1 << 3;
 const LONG: u8 = 1 << 4;
 const NUMBER: u8 = 1 << 5;
+const PACED: u8 = 1 << 6;
 /// Size of the first part of a head, in bytes: the flags, the verdict, and the lengths of the time and the sequence
 /// number.
 const FIXED: usize = 3;
 /// Maximum length of a head, in bytes.
-pub(super) const MAX_HEAD_BYTES: usize = FIXED + 3 * 4 + 4 + 3 * 8;
+pub(super) const MAX_HEAD_BYTES: usize = FIXED + 3 * 4 + 4 + 2 + 3 * 8;
 
 /// The numbers of a vote, and the structure of its body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,6 +37,7 @@ pub(crate) struct VoteHead {
     pub(crate) weight: u32,
     pub(crate) verdict: StoredValue,
     pub(crate) counted: bool,
+    pub(crate) pace: VotePace,
     /// Does the report start with the common prefix, which is not in the body?
     pub(super) has_prefix: bool,
     /// Is the agent id part of the report? Otherwise, the body starts with it.
@@ -58,6 +61,7 @@ impl VoteHead {
             | flag_if(self.agent_in_report, AGENT_IN_REPORT)
             | flag_if(self.weight != 1, WEIGHTED)
             | flag_if(self.verdict.number_bits.is_some(), NUMBER)
+            | flag_if(!self.pace.is_none(), PACED)
             | flag_if(long, LONG);
         out[1] = self.verdict.index;
         out[2] = time_len | sequence_len << 4;
@@ -74,6 +78,10 @@ impl VoteHead {
         if let Some(bits) = self.verdict.number_bits {
             out[at..at + 8].copy_from_slice(&bits.to_le_bytes());
             at += 8;
+        }
+        if !self.pace.is_none() {
+            out[at..at + 2].copy_from_slice(&self.pace.0.to_le_bytes());
+            at += 2;
         }
         for (number, len) in [
             (self.observed_at_ms, time_len),
@@ -113,6 +121,11 @@ impl VoteHead {
                 at += 8;
             }
         }
+        let mut pace = VotePace::NONE;
+        if has_flag(flags, PACED) {
+            pace = VotePace(u16::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
+            at += 2;
+        }
         let observed_at_ms = signed(bytes.get(at..)?, lens & 15)?;
         at += usize::from(lens & 15);
         let sequence = signed(bytes.get(at..)?, lens >> 4)?;
@@ -123,6 +136,7 @@ impl VoteHead {
             weight,
             verdict,
             counted: has_flag(flags, COUNTED),
+            pace,
             has_prefix: has_flag(flags, HAS_PREFIX),
             agent_in_report: has_flag(flags, AGENT_IN_REPORT),
             agent_at,
@@ -154,7 +168,8 @@ pub(super) fn agent(vote: &[u8]) -> Option<&[u8]> {
             .get(head.agent_at as usize..)?
             .get(..head.agent_len as usize);
     }
-    let piece_at = 6 + usize::from(lens & 15) + usize::from(lens >> 4);
+    let pace_len = 2 * usize::from(has_flag(flags, PACED));
+    let piece_at = 6 + pace_len + usize::from(lens & 15) + usize::from(lens >> 4);
     let at = piece_at + usize::from(agent_at);
     vote.get(at..at + usize::from(agent_len))
 }
@@ -250,7 +265,7 @@ mod tests {
                 any::<[u8; 3]>().prop_map(|short| short.map(u32::from)),
                 any::<[u32; 3]>(),
             ],
-            behind in 0..9_usize,
+            (behind, pace) in (0..9_usize, prop_oneof![Just(0), any::<u16>()]),
         ) {
             let [agent_at, agent_len, len] = numbers;
             let head = VoteHead {
@@ -259,6 +274,7 @@ mod tests {
                 weight,
                 verdict: StoredValue { index, number_bits },
                 counted,
+                pace: VotePace(pace),
                 has_prefix,
                 agent_in_report,
                 agent_at,

@@ -23,7 +23,14 @@ fn every_agent_is_found_by_scan_and_by_binary_search() {
             };
             let position = votes.find(agent);
             assert!(position.is_err(), "{agent} is new");
-            votes.put(position, &opinion, 0.into(), true, agent.as_bytes());
+            votes.put(
+                position,
+                &opinion,
+                0.into(),
+                true,
+                VotePace::NONE,
+                agent.as_bytes(),
+            );
         }
         let ids: Vec<&[u8]> = votes.iter().map(|vote| vote.agent).collect();
         assert!(ids.is_sorted());
@@ -50,7 +57,14 @@ fn spare_capacity_is_limited() {
             weight: 1,
         };
         let report = [agent.as_bytes(), &vec![b'x'; len]].concat();
-        votes.put(votes.find(&agent), &opinion, 0.into(), true, &report);
+        votes.put(
+            votes.find(&agent),
+            &opinion,
+            0.into(),
+            true,
+            VotePace::NONE,
+            &report,
+        );
         (votes.heap_bytes(), votes.stored_bytes())
     };
     for agent in 0..4 {
@@ -89,7 +103,7 @@ proptest! {
             if !votes.has_room(position, &agent, &report, limit) {
                 continue;
             }
-            votes.put(position, &opinion, 0.into(), true, &report);
+            votes.put(position, &opinion, 0.into(), true, VotePace::NONE, &report);
             let mut row = Vec::new();
             votes.encode(&mut row);
             prop_assert!(row.len() <= limit, "{} bytes", row.len());
@@ -132,7 +146,7 @@ proptest! {
             };
             // Every second vote is a number, which makes its head longer.
             let how = StoredValue::of(f64::from(how) / 2.0);
-            votes.put(votes.find(&agent), &opinion, how, counted, &report);
+            votes.put(votes.find(&agent), &opinion, how, counted, VotePace::NONE, &report);
             model.insert(agent, (number, how, weight, counted, report));
         }
         let mut row = Vec::new();

@@ -67,6 +67,7 @@ pub(crate) fn overridden() -> ObjectState {
             note: Some("a load test, <not> an attack".to_owned()),
             set_at_ms: SINCE - 5,
             expires_at_ms: Some(SINCE + 3_600_000),
+            ends_with_incident: false,
         }),
         ..state()
     }
@@ -101,6 +102,7 @@ fn hostile() -> ObjectState {
         note: Some(evil.repeat(50)),
         set_at_ms: i64::MAX,
         expires_at_ms: Some(i64::MIN),
+        ends_with_incident: false,
     });
     state
 }
@@ -116,6 +118,7 @@ pub(crate) fn notice(states: Vec<ObjectState>) -> Notice {
             state.votes.clear();
         }
         NoticeItem {
+            has_expired: false,
             known: None,
             started_ms: state.since_ms - 840_000,
             changed_ms: state.since_ms,

@@ -37,6 +37,7 @@ fn headline(warning: &Warning, clock: &ZonedClock) -> String {
         Kind::ReportsLost => format!("Reports for {name} were lost."),
         Kind::LoginRefused => format!("An agent of {name} may be locked out."),
         Kind::AgentSilent => format!("Agents of {name} have stopped reporting."),
+        Kind::VotersLost => format!("Agents of {name} have stopped reporting on some objects."),
         Kind::StaleVotes => {
             format!("Alarms of {name} depend on an agent that has stopped reporting.")
         }
@@ -68,6 +69,9 @@ fn advice(kind: WarningKind) -> &'static [&'static str] {
         ],
         WarningKind::AgentSilent => &[
             "No new alarm can begin, unless you have other agents that report only problems. First, check the agents named below.",
+        ],
+        WarningKind::VotersLost => &[
+            "The objects named below may get no alarm. First, check why their agents have stopped. If you have retired them, nothing needs to be done.",
         ],
         WarningKind::StaleVotes => &[
             "New alarms can still be raised, but these may not end. First, check the agent, or mute it.",
@@ -133,6 +137,7 @@ mod tests {
             (ReportsLost, ""),
             (LoginRefused, ""),
             (AgentSilent, ""),
+            (VotersLost, ""),
             (StaleVotes, "edge-1"),
             (TroubleMissed, "0"),
             (FewReplicas, ""),

@@ -18,7 +18,7 @@ pub(crate) struct WorkPlan {
 
 impl WorkPlan {
     /// A service that has not processed all its partitions may respond with past silences, for example during a replay. Its
-    /// response then counts only if it is not older than the plan.
+    /// response then counts only if it is not older than the plan. So does what Kafka has stored of a service that is down.
     pub(super) fn observe(&mut self, probe: &ApplicationProbe) {
         let is_down = probe.result.as_ref().is_err_and(ProbeFailure::is_down);
         let is_newer = probe.silences_changed_ms > self.changed_ms;

@@ -69,6 +69,42 @@ fn recipients_follow_the_incident_of_the_state_service() {
 }
 
 #[test]
+fn an_incident_whose_alerts_have_all_expired_gets_no_all_clear() {
+    let silent = |state: &mut ObjectState| {
+        (state.basis, state.cause) = (Basis::NoQuorum, Cause::Expiry);
+        state.votes.clear();
+    };
+    let mut world = World::new(OPS);
+    play(&mut world, &[(0, ATTACK)]);
+    let mut tracked = TrackedIncident::new(world.states["shop"].clone(), &TIMING, 0);
+    let mut ended = state("shop", Some("UNDER_ATTACK"), "UNDETERMINED", 100 * SECOND);
+    ended.incident = world.states["shop"].incident.clone();
+    ended
+        .incident
+        .as_mut()
+        .unwrap()
+        .see(IncidentInput::Normal, 100 * SECOND, 20 * SECOND);
+    silent(&mut ended);
+    tracked.update(ended, &TIMING, 100 * SECOND);
+    assert!(tracked.has_expired);
+
+    // A scenario may call an object without votes normal.
+    let mut normal = state("shop", Some("UNDETERMINED"), "CLEAR", 120 * SECOND);
+    normal.votes.clear();
+    tracked.update(normal.clone(), &TIMING, 120 * SECOND);
+    assert!(tracked.has_expired);
+    normal.votes.push(Vote {
+        agent_id: "a".into(),
+        verdict: "CLEAR".into(),
+        weight: 1,
+        observed_at_ms: 0,
+        sequence: 0,
+    });
+    tracked.update(normal, &TIMING, 121 * SECOND);
+    assert!(!tracked.has_expired);
+}
+
+#[test]
 fn an_acknowledgement_that_survives_a_pause_causes_no_notice() {
     let mut world = World::new(ESCALATION);
     play(&mut world, &[(0, ATTACK)]);

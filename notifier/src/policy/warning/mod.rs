@@ -34,6 +34,8 @@ pub(crate) enum WarningKind {
     LoginRefused,
     /// Too few steady agents are left. A stored warning can also be about one agent.
     AgentSilent,
+    /// Some objects have lost the voters that an alarm needs.
+    VotersLost,
     /// Alarms rest on the votes of a silent agent.
     StaleVotes,
     /// Reports of trouble have waited too long to count.
@@ -169,7 +171,9 @@ impl WarningKind {
     /// How long a finding must last. Channels and agents get as much time as any other part.
     fn wait_ms(self, after_ms: i64) -> i64 {
         match self {
-            Self::ChannelDown | Self::Undelivered | Self::AgentSilent => after_ms,
+            Self::ChannelDown | Self::Undelivered | Self::AgentSilent | Self::VotersLost => {
+                after_ms
+            }
             _ => after_ms / 6,
         }
     }
@@ -247,6 +251,9 @@ impl WarningDetector {
         let Some(at_ms) = finding.at_ms else {
             return !probe.is_planned(now_ms);
         };
+        if finding.kind == WarningKind::VotersLost && probe.is_planned(now_ms) {
+            return false;
+        }
         // Reports that have waited in the agents arrive a moment after the gap, and are too late.
         let is_known = probe
             .outage
@@ -260,8 +267,9 @@ impl WarningDetector {
     fn confirm(&mut self, cause: &WarningCause, finding: &Finding, since_ms: i64, now_ms: i64) {
         let seen_ms = finding.at_ms.unwrap_or(now_ms).min(now_ms);
         if let Some(open) = self.open.get_mut(cause).or(self.held.get_mut(cause)) {
-            // Each change of a warning is a write to the journal.
-            if seen_ms - open.seen_ms >= self.after_ms {
+            // Each change of a warning is a write to the journal. Objects that lose their voters now are named in the next
+            // warning, so they must not keep this one open.
+            if seen_ms - open.seen_ms >= self.after_ms && finding.kind != WarningKind::VotersLost {
                 open.seen_ms = seen_ms;
             }
         } else if now_ms - since_ms >= finding.kind.wait_ms(self.after_ms) {

@@ -33,7 +33,8 @@ pub(crate) fn warning(kind: WarningKind, about: &str) -> Warning {
 ///
 /// `.`: all works. `x`, `y`: that agent has just lost a report. `m`: the mail server is down. `s`: the service does not respond.
 /// `o`: the same during an outage. `X` and `S` are `x` and `s` on a standby. `f`: too few agents are steady. `d`: `x` while a
-/// partition is not processed. `r`: topics have too few replicas. The rounds between `[` and `]` are planned work.
+/// partition is not processed. `r`: topics have too few replicas. `v`: an object loses its voters, and stays without them.
+/// The rounds between `[` and `]` are planned work.
 fn raised(rounds: &str) -> String {
     let mut detector = WarningDetector::new(60_000);
     let mut outage: Option<Range<i64>> = None;
@@ -41,7 +42,9 @@ fn raised(rounds: &str) -> String {
     let work = rounds.find('[').zip(rounds.find(']'));
     let work =
         work.map(|(from, until)| PlannedWork::new(from as i64 * 10_000, until as i64 * 10_000));
+    let mut lost_ms = None;
     for (letter, now_ms) in rounds.chars().zip((0..).step_by(10_000)) {
+        lost_ms = (letter == 'v').then_some(now_ms).or(lost_ms);
         let findings = Vec::from_iter(match letter.to_ascii_lowercase() {
             agent @ ('x' | 'y') => Some(finding(
                 WarningKind::ReportsLost,
@@ -52,7 +55,7 @@ fn raised(rounds: &str) -> String {
             'f' => Some(finding(WarningKind::AgentSilent, "", None)),
             'r' => Some(finding(WarningKind::FewReplicas, "", None)),
             'm' => Some(finding(WarningKind::ChannelDown, "smtp", None)),
-            _ => None,
+            _ => lost_ms.map(|ms| finding(WarningKind::VotersLost, "", Some(ms))),
         });
         if letter == 'o' {
             outage.get_or_insert(now_ms..now_ms).end = now_ms + 10_000;
@@ -106,6 +109,12 @@ fn each_cause_is_one_warning() {
             "the same after long planned work",
             &format!("rr[{}]rr", hour.repeat(11)),
             "10: a",
+        ),
+        ("a retired site", &format!("v{}", hour.repeat(24)), "60: a"),
+        (
+            "another one waits for the hour",
+            &format!("v.......v{}", hour.repeat(3)),
+            "60: a, 3610: a",
         ),
         ("a standby", "XXXXXX", ""),
         ("a restart of the mail server", "mmmmmm.", ""),

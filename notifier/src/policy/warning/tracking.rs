@@ -35,6 +35,7 @@ impl Warning {
             Kind::ReportsLost => "AGENT_REPORTS_LOST",
             Kind::LoginRefused => "AGENT_LOGIN_REFUSED",
             Kind::AgentSilent if self.cause.about.is_empty() => "TOO_FEW_AGENTS",
+            Kind::VotersLost => "TOO_FEW_AGENTS",
             Kind::AgentSilent => "AGENT_SILENT",
             Kind::StaleVotes => "AGENT_VOTES_STALE",
             Kind::TroubleMissed => "TROUBLE_MISSED",

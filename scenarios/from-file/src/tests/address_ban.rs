@@ -34,6 +34,7 @@ fn set_banned(id: &str, expires_at_ms: Option<i64>) -> SetState {
         note: None,
         issued_at_ms: T0,
         expires_at_ms,
+        ends_with_incident: false,
     }
 }
 

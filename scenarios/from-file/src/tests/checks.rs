@@ -96,15 +96,15 @@ fn the_end_of_one_check_ends_nothing_else() {
 }
 
 #[test]
-fn an_announced_end_is_an_end_and_expiry_is_silence() {
-    // The validity, and the verdict and the phase just after the votes have gone.
+fn only_an_announced_end_ends_the_incident_of_silent_agents() {
+    // The validity, the phase just after the votes have gone, and the verdict a week later.
     let cases = [
-        (Some(4 * MINUTE), 4 * MINUTE, "UP", Phase::Calm),
-        (Some(3 * DAY), 3 * DAY, "UP", Phase::Calm),
-        (Some(8 * DAY), 7 * DAY, "UNDETERMINED", Phase::AgentsSilent),
-        (None, DAY, "UNDETERMINED", Phase::AgentsSilent),
+        (Some(4 * MINUTE), 4 * MINUTE, Phase::Calm, "UP"),
+        (Some(3 * DAY), 3 * DAY, Phase::Calm, "UP"),
+        (Some(8 * DAY), 7 * DAY, Phase::AgentsSilent, "UNDETERMINED"),
+        (None, DAY, Phase::AgentsSilent, "UNDETERMINED"),
     ];
-    for (validity_ms, lasts_ms, verdict, phase) in cases {
+    for (validity_ms, lasts_ms, phase, verdict) in cases {
         let mut site = Site::new();
         let mut probe = check("probe");
         probe.valid_until_ms = validity_ms.map(|ms| T0 + ms);
@@ -116,7 +116,7 @@ fn an_announced_end_is_an_end_and_expiry_is_silence() {
         site.wait(1);
         assert_eq!(
             (&*site.state().verdict, site.incident().phase),
-            (verdict, phase)
+            ("UNDETERMINED", phase)
         );
         site.wait(7 * DAY);
         let state = site.state();
@@ -334,21 +334,27 @@ fn bad_values_become_dead_letters() {
     assert_eq!(site.dead_letters(), [""; 0]);
 }
 
-/// The latest report about each check of each agent: its time, whether it says DOWN, and until when it holds.
 #[derive(Default)]
-struct Model(BTreeMap<(&'static str, &'static str), (i64, bool, Option<i64>)>);
+struct Model {
+    /// The latest report about each check of each agent: its time, whether it says DOWN, and when it expires.
+    checks: BTreeMap<(&'static str, &'static str), (i64, bool, i64)>,
+    /// The time of each agent's latest alert that has expired.
+    expired_alerts: BTreeMap<&'static str, i64>,
+}
 
 impl Model {
     /// Each agent that has a vote, and whether that is DOWN.
-    fn votes(&self, now_ms: i64) -> BTreeMap<&str, bool> {
+    fn votes(&mut self, now_ms: i64) -> BTreeMap<&str, bool> {
+        for (&(agent, _), &(at_ms, is_down, expiry_ms)) in &self.checks {
+            if is_down && expiry_ms <= now_ms {
+                let latest_ms = self.expired_alerts.entry(agent).or_default();
+                *latest_ms = at_ms.max(*latest_ms);
+            }
+        }
         let mut votes = BTreeMap::new();
-        for (&(agent, _), &(at_ms, is_down, until_ms)) in &self.0 {
-            let vote = match until_ms {
-                None => (now_ms < at_ms + DAY).then_some(is_down),
-                Some(until_ms) if now_ms < until_ms => Some(is_down),
-                Some(until_ms) => (is_down && now_ms < until_ms + DAY).then_some(false),
-            };
-            if let Some(is_down) = vote {
+        for (&(agent, _), &(at_ms, is_down, expiry_ms)) in &self.checks {
+            let is_overtaken = !is_down && self.expired_alerts.get(agent) >= Some(&at_ms);
+            if now_ms < expiry_ms && !is_overtaken {
                 *votes.entry(agent).or_default() |= is_down;
             }
         }
@@ -377,13 +383,14 @@ fn checks_ends_and_expiry_follow_the_model() {
             fields.valid_until_ms = validity_ms.map(|ms| at_ms + ms);
             site.send_at(agent, if is_down { "DOWN" } else { "UP" }, &fields, at_ms);
             if model
-                .0
+                .checks
                 .get(&(agent, id))
                 .is_none_or(|known| known.0 < at_ms)
             {
+                let expiry_ms = fields.valid_until_ms.unwrap_or(at_ms + DAY);
                 model
-                    .0
-                    .insert((agent, id), (at_ms, is_down, fields.valid_until_ms));
+                    .checks
+                    .insert((agent, id), (at_ms, is_down, expiry_ms));
             }
             site.wait(random.pick(&[0, 0, 1, 1_000, HOUR, HOUR, DAY - 1_000, DAY]));
 

@@ -11,7 +11,10 @@ use std::{
 use common::http::alerting::{AlertingProblem, AlertingStatus, ProblemReason};
 use engine::{
     runtime::task::fates::Fates,
-    voting::{agents::missed::MissedTrouble, silences::PatternSilences},
+    voting::{
+        agents::missed::MissedTrouble, processor::lost_voters::LostVoters,
+        silences::PatternSilences,
+    },
 };
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +31,7 @@ mod voters;
 
 use losses::Loss;
 pub(crate) use needed::AgentsNeeded;
-use planned::WorkSchedule;
+pub(super) use planned::WorkSchedule;
 use voters::Voters;
 
 /// A disk is almost full if less than a tenth of it is free, and less than this many bytes.
@@ -52,6 +55,8 @@ pub(super) struct AlertingFacts {
     /// For each agent: the number of alarms that it votes for.
     votes_in_alarms: BTreeMap<String, u64>,
     missed: Option<MissedTrouble>,
+    #[serde(default)]
+    lost_voters: LostVoters,
     #[serde(flatten)]
     schedule: WorkSchedule,
 }
@@ -196,6 +201,11 @@ impl AlertingFacts {
         }
     }
 
+    /// Takes the objects of some partitions that have lost their voters.
+    pub(super) fn add_lost_voters(&mut self, lost: LostVoters) {
+        self.lost_voters.merge(lost);
+    }
+
     pub(super) fn add_missed(&mut self, missed: Option<MissedTrouble>) {
         match (&mut self.missed, missed) {
             (Some(own), Some(other)) => own.merge(&other),
@@ -239,6 +249,7 @@ impl AlertingFacts {
         }
         self.add_votes_in_alarms(&other.votes_in_alarms);
         self.add_missed(other.missed);
+        self.add_lost_voters(other.lost_voters);
         self.schedule.merge(other.schedule);
     }
 
@@ -251,7 +262,15 @@ impl AlertingFacts {
         let mut problems = Vec::from_iter(lag(application.behind_ms));
         problems.extend(self.problems.iter().map(|((), problem)| problem.clone()));
         if application.behind_ms.is_some() {
-            problems.extend(voters.judge(&mut roster, application));
+            let too_few = voters.judge(&mut roster, application);
+            // If people learn that too few agents are left at all, a list of objects adds nothing.
+            if !too_few
+                .iter()
+                .any(|one| one.blocks_alarms || one.reason == ProblemReason::AgentSilent)
+            {
+                problems.extend(voters::lost_voters(&self.lost_voters, application));
+            }
+            problems.extend(too_few);
         }
         problems.extend(self.stale_votes(&silent));
         problems.extend(self.losses_of_agents(&voters, &roster, application));

@@ -38,6 +38,11 @@ impl AgentsNeeded {
         }
     }
 
+    /// The number that is needed of agents with the weight 1.
+    pub(in crate::agents) fn without_weights(&self) -> usize {
+        self.without_weights
+    }
+
     /// The number that is needed if the `present` agents vote first, and then the `missing` ones.
     pub(super) fn of(&self, present: &BTreeSet<String>, missing: &BTreeSet<String>) -> usize {
         if self.weights.is_empty() {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// may still have a silence that was ended, or may not have a new one yet.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct WorkSchedule {
+pub(in crate::agents) struct WorkSchedule {
     planned_work: BTreeSet<PlannedWork>,
     /// `None` without a partition. It is 0 if no silence was ever set.
     silences_changed_ms: Option<i64>,
@@ -18,7 +18,7 @@ pub(super) struct WorkSchedule {
 
 impl WorkSchedule {
     /// Reads the silences of one partition.
-    pub(super) fn of(silences: &PatternSilences, now_ms: i64) -> Self {
+    pub(in crate::agents) fn of(silences: &PatternSilences, now_ms: i64) -> Self {
         let all = silences.iter().filter_map(|one| work_of(one, now_ms));
         Self {
             planned_work: all.collect(),
@@ -26,7 +26,7 @@ impl WorkSchedule {
         }
     }
 
-    pub(super) fn merge(&mut self, other: Self) {
+    pub(in crate::agents) fn merge(&mut self, other: Self) {
         match other.silences_changed_ms.cmp(&self.silences_changed_ms) {
             Ordering::Less => {}
             Ordering::Greater => *self = other,
@@ -36,7 +36,7 @@ impl WorkSchedule {
     }
 
     /// The earliest period, with those that continue it.
-    pub(super) fn first(&self) -> Option<PlannedWork> {
+    pub(in crate::agents) fn first(&self) -> Option<PlannedWork> {
         let all = self.planned_work.iter().copied();
         all.reduce(|mut first, later| {
             if later.from_ms <= first.until_ms {
@@ -46,7 +46,7 @@ impl WorkSchedule {
         })
     }
 
-    pub(super) fn changed_ms(&self) -> Option<i64> {
+    pub(in crate::agents) fn changed_ms(&self) -> Option<i64> {
         self.silences_changed_ms.filter(|at_ms| *at_ms > 0)
     }
 }

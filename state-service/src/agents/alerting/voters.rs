@@ -7,6 +7,7 @@ use std::{
 };
 
 use common::http::alerting::{AlertingProblem, ProblemReason};
+use engine::voting::processor::lost_voters::LostVoters;
 
 use super::{AgentsNeeded, Application};
 use crate::agents::{
@@ -210,6 +211,29 @@ fn expect_flag<'a>(agent_ids: impl Iterator<Item = &'a String>, roster: &Roster)
     } else {
         format!("--expect-agent '{}'", value.replace('\'', r"'\''"))
     }
+}
+
+/// The one problem of all objects that have lost their voters. While agents may be unable to report, there is none.
+pub(super) fn lost_voters(
+    lost: &LostVoters,
+    application: &Application<'_>,
+) -> Option<AlertingProblem> {
+    let at_ms = lost
+        .last_ms()
+        .filter(|_| !application.listening.is_empty())?;
+    let objects = Vec::from_iter(lost.latest.iter().rev().map(|(_, id)| id.as_str())).join(", ");
+    let more = match lost.count - lost.latest.len() as u64 {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    let needed = application.agents_needed?.without_weights();
+    let agents = Vec::from_iter(lost.agents.keys().map(String::as_str)).join(", ");
+    let detail = format!(
+        "an alarm needs {needed}, and fewer agents still report on {objects}{more}; stopped: {agents}"
+    );
+    let mut problem = AlertingProblem::new(ProblemReason::VotersLost, false, detail);
+    problem.at_ms = Some(at_ms);
+    Some(problem)
 }
 
 /// The problem of a silent agent that still votes for this number of `alarms`.

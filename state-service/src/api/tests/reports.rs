@@ -3,7 +3,6 @@ use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use super::*;
 
 /// In the year 2100.
-const FUTURE_MS: i64 = 4_102_444_800_000;
 /// In the year 2020.
 const PAST_MS: i64 = 1_600_000_000_000;
 
@@ -24,7 +23,7 @@ async fn all_routes_refuse_the_same_reports() {
         (json!({"verdict": "FINE"}), 422, "not a report of site-attack"),
         (json!({"observed_at": 1}), 422, "unknown field `observed_at`"),
         (json!({"agent_id": " "}), 422, "must not be empty"),
-        (json!({"observed_at_ms": FUTURE_MS}), 422, "in the future"),
+        (json!({"observed_at_ms": PAST_MS * 1_000}), 422, "must be in milliseconds"),
         (json!({"valid_until_ms": PAST_MS}), 422, "is before observed_at_ms"),
         (json!({"detail": "d".repeat(5_000)}), 413, "shorter text"),
     ];

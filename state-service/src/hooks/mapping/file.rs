@@ -31,6 +31,9 @@ struct MappingFile {
     began: Selectors,
     valid_for: Selectors,
     valid_from: Selectors,
+    sends_changes: bool,
+    #[serde(rename = "repeat_interval", deserialize_with = "super::duration_ms")]
+    repeat_interval_ms: i64,
     events: Option<EventRule>,
     verdict: Option<Selectors>,
     verdicts: BTreeMap<String, String>,
@@ -91,6 +94,12 @@ impl MappingFile {
             Err("verdict and the table [verdicts] need each other")
         } else if rivals_expires && !self.expires.is_empty() {
             Err("expires replaces verdict, alarm_until and valid_for: remove them")
+        } else if self.repeat_interval_ms > 0
+            && !(self.expires.is_empty() && self.valid_for.is_empty())
+        {
+            Err("repeat_interval replaces expires and valid_for: remove them")
+        } else if self.events.is_some() && (self.sends_changes || self.repeat_interval_ms > 0) {
+            Err("[events] replaces sends_changes and repeat_interval: remove them")
         } else {
             Ok(())
         }
@@ -104,6 +113,8 @@ impl MappingFile {
                 valid_for: take(&mut self.valid_for),
                 valid_from: take(&mut self.valid_from),
                 expires: take(&mut self.expires),
+                sends_changes: self.sends_changes,
+                repeat_interval_ms: Some(self.repeat_interval_ms).filter(|ms| *ms > 0),
             }));
         };
         self.check_events(&rule)?;

@@ -41,6 +41,11 @@ impl Mapping {
         matches!(self.kind, Kind::Events(_))
     }
 
+    /// Does its tool repeat alerts without saying how often?
+    pub(super) fn has_repeats(&self) -> bool {
+        matches!(&self.kind, Kind::Alerts(rule) if rule.repeat_interval_ms.is_some())
+    }
+
     pub(crate) fn is_of_access_log(&self) -> bool {
         matches!(&self.kind, Kind::Events(rule) if rule.has_ordinary_requests())
     }
@@ -124,6 +129,9 @@ pub(super) struct AlertRule {
     pub(super) valid_for: Selectors,
     pub(super) valid_from: Selectors,
     pub(super) expires: Selectors,
+    pub(super) sends_changes: bool,
+    /// The interval at which the tool repeats its alerts by default.
+    pub(super) repeat_interval_ms: Option<i64>,
 }
 
 /// The table `[events]`, and the key `time`.

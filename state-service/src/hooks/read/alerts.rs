@@ -1,5 +1,7 @@
 //! Reads an item that is a vote by itself, such as the alert of a monitor.
 
+use common::schema::CheckFields;
+
 use super::{
     Reading,
     expiry::{AlertMessage, AlertStatus},
@@ -19,20 +21,23 @@ pub(super) fn read(reading: &mut Reading<'_>, rule: &AlertRule) -> Result<Vote, 
     let began_ms = rule.began.time_if_set(reading.item)?;
     let (verdict, valid_until_ms) = match rule.expires.time_if_set(reading.item)? {
         Some(ends_ms) => follow_repeats(reading, &slot, verdict, began_ms, ends_ms)?,
-        None => (verdict, valid_until_ms(reading, rule, observed_ms)?),
+        None => (verdict, valid_until_ms(reading, rule, &slot, observed_ms)?),
     };
     let valid_until_ms = valid_until_ms.filter(|_| verdict.is_trouble());
     // Of an alarm with a `time`, the service itself knows how late it is.
     if let Some(until_ms) = valid_until_ms.filter(|ms| *ms < arrived_ms && observed_ms.is_none()) {
         return Err(reading.too_late(&slot.object, arrived_ms.saturating_sub(until_ms)));
     }
+    let until_next_change_ms = rule
+        .sends_changes
+        .then_some(CheckFields::UNTIL_NEXT_CHANGE_MS);
     Ok(Vote {
         slot,
         verdict,
         observed_ms: observed_ms.unwrap_or(arrived_ms),
         has_time: observed_ms.is_some(),
         began_ms: began_ms.filter(|_| verdict.is_trouble()),
-        valid_until_ms,
+        valid_until_ms: valid_until_ms.or(until_next_change_ms),
         event: None,
         more_fields: reading.more_fields(),
     })
@@ -51,16 +56,23 @@ fn slot(reading: &Reading<'_>, rule: &AlertRule) -> Result<Slot, NoVote> {
     Ok(reading.slot(&object, check.as_deref())?)
 }
 
-/// Until when an alarm counts by the key `valid_for`, in ms since 1970. `observed_ms` is its `time`.
+/// Until when an alarm counts by the key `valid_for` or `repeat_interval`, in ms since 1970. `observed_ms` is its `time`.
 fn valid_until_ms(
     reading: &Reading<'_>,
     rule: &AlertRule,
+    slot: &Slot,
     observed_ms: Option<i64>,
 ) -> Result<Option<i64>, String> {
-    let Some(valid_ms) = rule.valid_for.duration(reading.item)? else {
+    let arrived_ms = reading.request.arrived_ms;
+    let by_repeats = |default_ms| {
+        reading
+            .repeats
+            .lifetime_ms(&slot.agent, default_ms, arrived_ms)
+    };
+    let valid_ms = rule.valid_for.duration(reading.item)?;
+    let Some(valid_ms) = valid_ms.or(rule.repeat_interval_ms.map(by_repeats)) else {
         return Ok(None);
     };
-    let arrived_ms = reading.request.arrived_ms;
     let named_ms = rule.valid_from.time_if_set(reading.item)?;
     // A clock that is ahead must not prolong an alarm.
     let from_ms = named_ms.map(|ms| ms.min(arrived_ms)).or(observed_ms);

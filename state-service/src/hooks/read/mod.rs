@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use self::{
     expiry::AlertMemory,
+    repeats::RepeatMemory,
     request::{HookRequest, LogSettings},
     texts::{MAX_TEXT_BYTES, check_id, convert, shortened, without_logins},
     vote::{NoVote, Slot, Vote},
@@ -21,6 +22,7 @@ pub(super) mod clients;
 mod events;
 pub(super) mod expiry;
 pub(super) mod per_site;
+pub(super) mod repeats;
 pub(super) mod request;
 pub(super) mod senders;
 mod sites;
@@ -33,6 +35,7 @@ pub(super) struct Reading<'r> {
     pub(super) terms: &'r ScenarioTerms,
     pub(super) settings: &'r LogSettings,
     pub(super) alerts: &'r AlertMemory,
+    pub(super) repeats: &'r RepeatMemory,
     pub(super) request: &'r HookRequest<'r>,
     pub(super) mapping: &'r Mapping,
     pub(super) item: &'r BodyItem<'r>,

@@ -14,6 +14,7 @@ mod delivery;
 mod events;
 mod firewalls;
 mod fuzz;
+mod repeats;
 mod samples;
 mod stored_data;
 
@@ -78,6 +79,11 @@ fn lines(mapped: MappedBody) -> Vec<String> {
         let seconds = || (value.as_i64().unwrap() - NOW_MS) / 1_000;
         match (name.as_str(), as_text(value)) {
             ("began_at_ms", _) => format!("from {}", seconds()),
+            ("valid_until_ms", _)
+                if *value == common::schema::CheckFields::UNTIL_NEXT_CHANGE_MS =>
+            {
+                "until changed".to_owned()
+            }
             ("valid_until_ms", _) => format!("until {}", seconds()),
             ("events_needed", text) => format!("needs {text}"),
             ("sequence", _) => "#".to_owned(),
@@ -143,9 +149,9 @@ fn kuma(changes: &Value) -> Value {
 fn uptime_kuma() {
     #[rustfmt::skip]
     let cases = [
-        (json!({}), "https://shop berlin DOWN [4] from -2 timeout"),
-        (json!({"heartbeat": {"important": false}}), "https://shop berlin DOWN [4] timeout"),
-        (json!({"heartbeat": {"status": 1, "ping": 83, "msg": "OK"}}), "https://shop berlin UP [4] 83.0 OK"),
+        (json!({}), "https://shop berlin DOWN [4] from -2 until changed timeout"),
+        (json!({"heartbeat": {"important": false}}), "https://shop berlin DOWN [4] until changed timeout"),
+        (json!({"heartbeat": {"status": 1, "ping": 83, "msg": "OK"}}), "https://shop berlin UP [4] until changed 83.0 OK"),
         (json!({"heartbeat": {"status": 2}}), "skipped"),
         (json!({"heartbeat": {"status": 3}}), "skipped"),
         (json!({"monitor": {"upsideDown": true}}), "skipped"),
@@ -214,7 +220,7 @@ fn prometheus() {
         "a paris DOWN [Failed #] from -600 until 240 5001.5 Failed: https://a is down",
         "a paris DOWN [Failed #] from -600 until 240 Failed",
         "skipped",
-        "c paris DOWN [Failed #] from -600 Failed",
+        "c paris DOWN [Failed #] from -600 until changed Failed",
         "\"soon\" at /endsAt is not a time",
         "no object at /labels/object or /labels/instance",
     ];
@@ -241,7 +247,10 @@ fn a_prometheus_with_a_slow_clock_votes_from_its_first_repeat_on() {
         "0: the clock of \"paris\" is at least 1m behind: synchronise it",
     ];
     assert_eq!(send(60, "12:00:00"), expected);
-    assert_eq!(send(90, "11:56:30")[0], "a paris UP [Failed #] Failed");
+    assert_eq!(
+        send(90, "11:56:30")[0],
+        "a paris UP [Failed #] until changed Failed"
+    );
 }
 
 #[test]
@@ -296,10 +305,10 @@ fn alertmanager_and_grafana() {
         ],
     });
     let expected = [
-        "a eu/k8s DOWN [Failed 1f] from -600 Failed",
-        "a paris DOWN [Failed 2e] from -600 Failed: HTTP 502",
-        "a paris UP [Failed 3d] Failed",
-        "b paris DOWN [Failed #] from -600 Failed",
+        "a eu/k8s DOWN [Failed 1f] from -600 until 57600 Failed",
+        "a paris DOWN [Failed 2e] from -600 until 57600 Failed: HTTP 502",
+        "a paris UP [Failed 3d] until changed Failed",
+        "b paris DOWN [Failed #] from -600 until 57600 Failed",
         "4: \"eu/k8s\" has truncated its list, so 7 alerts do not vote: set its maximum number of alerts to 0",
     ];
     assert_eq!(votes("alertmanager", json!({}), &body), expected);

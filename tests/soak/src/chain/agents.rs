@@ -52,6 +52,8 @@ pub(super) enum Defect {
     NoRetry,
     /// It sends nothing.
     Stopped,
+    /// It sends nothing about its last routed site.
+    SkipsSite,
     /// It repeats its reports at this interval.
     LongInterval(Duration),
 }
@@ -292,9 +294,12 @@ impl Fleet {
         } else {
             agent.name.clone()
         };
+        let skips_site = *agent.defect.lock() == Some(Defect::SkipsSite);
+        let [.., skipped] = agent.pair.routed_sites();
         let opinions = agent.opinions.lock();
         opinions
             .iter()
+            .filter(|(site, _)| !skips_site || **site != skipped)
             .filter(|(_, opinion)| agent.is_due(opinion, now_ms))
             .map(|(site, opinion)| {
                 let verdict = self.scenario.verdict(opinion.has_alarm);

@@ -51,7 +51,7 @@ pub enum ChainFault {
     Noise,
     /// One of two agents writes JSON instead of Avro
     JsonAgent,
-    /// The clock of an agent that no alarm needs is 30 s ahead
+    /// The clock of an agent is 30 s ahead
     AgentClock,
     /// The only recipient of a site refuses its alarm
     MailboxClosed,
@@ -75,6 +75,12 @@ pub enum ChainFault {
     MonitorsMuted,
     /// No agent is expected, and all steady agents but one die
     SteadyAgentsDie,
+    /// One monitor stops checking one of its sites
+    CheckHangs,
+    /// One of two monitors dies during an alarm, while a third agent sees nothing
+    MonitorDiesInAlarm,
+    /// An operator dismisses an alarm, and the site is attacked again later
+    AlarmDismissed,
     /// All steady agents get new names
     Rollout,
     /// Two test agents become steady, and stop
@@ -127,7 +133,7 @@ impl ChainFault {
                 (Harm::PlannedStop, &[])
             }
             Self::WrongToken => (Harm::None, &[Cause::LoginRefused]),
-            Self::JsonAgent | Self::AgentClock => (Harm::None, &[Cause::ReportsLost]),
+            Self::JsonAgent => (Harm::None, &[Cause::ReportsLost]),
             Self::MailDown => (Harm::None, &[Cause::ChannelDown]),
             Self::OlderRoutes => (Harm::None, &[Cause::RecipientsMissing]),
             Self::NoRoute
@@ -135,9 +141,14 @@ impl ChainFault {
             | Self::Burst
             | Self::TwoAtOnce
             | Self::SteadyAgentsDie
+            | Self::CheckHangs
+            | Self::MonitorDiesInAlarm
+            | Self::TestAgent
             | Self::LongerInterval
             | Self::OnlyPagerLeft => (Harm::None, &[]),
-            Self::Rollout | Self::TestAgent | Self::MonitorsPaused => (Harm::Routine, &[]),
+            Self::Rollout | Self::AgentClock | Self::AlarmDismissed | Self::MonitorsPaused => {
+                (Harm::Routine, &[])
+            }
         };
         let hides_alarms = matches!(self, Self::WrongToken | Self::JsonAgent | Self::MailDown);
         FaultRules {
@@ -174,7 +185,7 @@ impl ChainRun {
             ChainFault::Reboot => self.reboot().await,
             ChainFault::Noise => self.make_noise().await,
             ChainFault::JsonAgent => self.break_agent(2 + either, Defect::Json).await,
-            ChainFault::AgentClock => self.shift_spare_clock().await,
+            ChainFault::AgentClock => self.shift_agent_clock().await,
             ChainFault::MailboxClosed => self.close_mailbox().await,
             ChainFault::MailDown => self.lose_mail_server().await,
             ChainFault::OlderRoutes => self.take_over_with_older_routes().await,
@@ -186,6 +197,9 @@ impl ChainRun {
             ChainFault::MonitorDies => self.lose_expected_monitor().await,
             ChainFault::MonitorsMuted => self.mute_dead_monitors().await,
             ChainFault::SteadyAgentsDie => self.lose_steady_agents().await,
+            ChainFault::CheckHangs => self.hang_check().await,
+            ChainFault::MonitorDiesInAlarm => self.lose_monitor_in_alarm().await,
+            ChainFault::AlarmDismissed => self.dismiss_alarm().await,
             ChainFault::Rollout => self.roll_out_agents().await,
             ChainFault::TestAgent => self.try_test_agents().await,
             ChainFault::LongerInterval => self.lengthen_interval().await,

@@ -86,6 +86,37 @@ impl ChainRun {
         Ok(())
     }
 
+    /// One monitor goes on with its other sites, so only a look at each object shows that one of them can get no alarm.
+    pub(super) async fn hang_check(&mut self) -> Result<()> {
+        let [monitor, _] = MONITORS.agents();
+        self.let_agents_become_steady(false).await?;
+        self.fleet.set_defect(&monitor, Some(Defect::SkipsSite));
+        self.wait(STEADY_AFTER).await?;
+        self.wait_for_warning(&[Cause::VotersLost]).await?;
+        self.fleet.set_defect(&monitor, None);
+        Ok(())
+    }
+
+    /// The vote of the dead monitor expires, and leaves one vote for the alarm and one against it. That is no all-clear.
+    pub(super) async fn lose_monitor_in_alarm(&mut self) -> Result<()> {
+        const BYSTANDER: &str = "bystander";
+        let [monitor, _] = MONITORS.agents();
+        let [site, ..] = MONITORS.routed_sites();
+        self.let_agents_become_steady(false).await?;
+        self.fleet.report_once(BYSTANDER, &site, false).await?;
+        self.say(&site, true);
+        self.wait_for_agreement().await?;
+
+        self.fleet.set_defect(&monitor, Some(Defect::Stopped));
+        self.wait(STEADY_AFTER + self.outage_after).await?;
+        self.fleet.set_defect(&monitor, None);
+        self.put(
+            &format!("objects/{site}/withdrawal"),
+            &json!({"agent": BYSTANDER}),
+        )
+        .await
+    }
+
     /// All steady agents are replaced by agents with new names.
     pub(super) async fn roll_out_agents(&mut self) -> Result<()> {
         self.let_agents_become_steady(false).await?;
@@ -93,7 +124,7 @@ impl ChainRun {
         self.wait(STEADY_AFTER + self.outage_after).await
     }
 
-    /// Two agents on a developer's laptop report for a while, and then stop for good.
+    /// Two agents on a developer's laptop report for a while, and then stop for good. Their site may cost one warning.
     pub(super) async fn try_test_agents(&mut self) -> Result<()> {
         let laptop = self.random.below(1_000_000);
         for _ in 0..=STEADY_AFTER.as_secs() / REPEAT_INTERVAL.as_secs() {
@@ -105,7 +136,8 @@ impl ChainRun {
             }
             self.wait(REPEAT_INTERVAL).await?;
         }
-        self.wait(STEADY_AFTER + self.outage_after).await
+        self.wait(STEADY_AFTER + self.outage_after).await?;
+        self.delete("objects/laptop.test").await
     }
 
     /// No agent is expected, and all steady agents get an interval that looks like an outage until their next report.

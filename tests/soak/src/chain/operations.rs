@@ -6,7 +6,7 @@ use anyhow::Result;
 use serde_json::json;
 
 use super::{
-    agents::{Defect, PAIRS, SOLO, SPARE},
+    agents::{Defect, HTTP_CHANGES, KAFKA_CHANGES, PAIRS, SOLO},
     checker::Observation,
     installation::NOTIFIER,
     run::{ChainRun, STEADY_AFTER},
@@ -32,11 +32,29 @@ impl ChainRun {
         Ok(())
     }
 
-    /// The clock of an agent that no alarm needs is ahead.
-    pub(super) async fn shift_spare_clock(&mut self) -> Result<()> {
-        self.fleet.set_defect(SPARE, Some(Defect::ClockAhead));
-        self.change_sites(30);
-        self.wait(STEADY_AFTER + self.outage_after).await
+    /// The clock of an agent that reports only changes is ahead. None of its votes may be lost.
+    pub(super) async fn shift_agent_clock(&mut self) -> Result<()> {
+        let [agent, _] = KAFKA_CHANGES.agents();
+        self.fleet.set_defect(&agent, Some(Defect::ClockAhead));
+        self.change_sites(60);
+        self.wait_for_agreement().await
+    }
+
+    /// An operator overrides an alarm without naming an end. That must not hide the next one.
+    pub(super) async fn dismiss_alarm(&mut self) -> Result<()> {
+        let [site, ..] = HTTP_CHANGES.routed_sites();
+        self.say(&site, true);
+        self.wait_for_agreement().await?;
+        let normal = self.installation.scenario.verdict(false);
+        self.timeline.add(Observation::Said(site.clone(), false));
+        self.put(&format!("objects/{site}"), &json!({"verdict": normal}))
+            .await?;
+        self.wait_for_agreement().await?;
+
+        self.say(&site, false);
+        self.wait(self.outage_after).await?;
+        self.say(&site, true);
+        self.wait_for_agreement().await
     }
 
     /// The only recipient of a site refuses all mails, and the site is attacked.
@@ -47,9 +65,10 @@ impl ChainRun {
         self.wait(self.outage_after / 2).await
     }
 
-    /// Ends what [`Self::shift_spare_clock`] and [`Self::close_mailbox`] have begun.
+    /// Ends what [`Self::shift_agent_clock`] and [`Self::close_mailbox`] have begun.
     pub(super) fn mend_ends(&mut self) {
-        self.fleet.set_defect(SPARE, None);
+        let [agent, _] = KAFKA_CHANGES.agents();
+        self.fleet.set_defect(&agent, None);
         self.receivers.mailbox.behave();
         self.say(SOLO, false);
     }

@@ -59,9 +59,10 @@ pub(super) struct Receivers {
 }
 
 /// Words that identify a warning, in this release and in the last one.
-const WARNINGS: [(&str, Cause); 9] = [
+const WARNINGS: [(&str, Cause); 10] = [
     ("were lost. Alarms still work", Cause::ReportsLost),
     ("may be locked out", Cause::LoginRefused),
+    ("stopped reporting on some objects", Cause::VotersLost),
     ("on an agent that has stopped", Cause::StaleVotes),
     ("raised no alarm", Cause::TroubleMissed),
     ("do not reach their recipients", Cause::ChannelDown),
@@ -293,7 +294,8 @@ impl Receivers {
         if let Some(site) = mail.to.iter().find_map(|to| to.strip_prefix("desk@")) {
             self.timeline.add(Observation::Mailed(site.to_owned()));
             let says = |verdict: &str| subject.contains(&format!("{verdict} {site}"));
-            let has_ended = says(&self.scenario.title(false)) || says("STATE LOST");
+            let has_ended =
+                says(&self.scenario.title(false)) || says("STATE LOST") || says("ALARM EXPIRED");
             let shown = (says(&self.scenario.title(true)) || has_ended).then_some(!has_ended);
             return self
                 .timeline

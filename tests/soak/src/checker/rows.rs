@@ -183,10 +183,10 @@ fn votes_differ(
         // The agent itself is among these. After its removal, an older report of it can have been stored again.
         let newer = object.agents().filter(|other| newest_ms(other) >= newest_ms(heard));
         let may_be_pruned = newer.count() > EXPIRED_VOTES;
-        let times = || heard.iter().flat_map(|one| one.turning_points());
+        let times = || heard.iter().map(|one| one.expiry_ms);
         let fits = |at_ms: i64| {
             let has_vote = match (leading(heard, at_ms), slot) {
-                (Some(vote), Some(slot)) => is_fresh_vote(slot, vote, at_ms),
+                (Some(vote), Some(slot)) => is_fresh_vote(slot, vote),
                 (Some(_), None) => false,
                 (None, None) => may_be_pruned,
                 (None, Some(slot)) => !slot.counted && (may_be_pruned || is_last_report(slot, heard)),
@@ -204,9 +204,9 @@ fn votes_differ(
     })
 }
 
-/// Is `slot` the vote that the check `heard` has at the time `at_ms`?
-fn is_fresh_vote(slot: &AgentVote, heard: &Heard, at_ms: i64) -> bool {
-    slot.counted && has_vote(slot, &heard.vote_at(at_ms)) && *slot.report == *heard.bytes
+/// Is `slot` the vote of the check `heard`?
+fn is_fresh_vote(slot: &AgentVote, heard: &Heard) -> bool {
+    slot.counted && has_vote(slot, &heard.vote) && *slot.report == *heard.bytes
 }
 
 /// Is the expired vote `slot` the last report of an agent with the checks `heard`?
@@ -221,7 +221,7 @@ fn is_last_report(slot: &AgentVote, heard: &[Arc<Heard>]) -> bool {
             let last = heard.iter().max_by_key(|one| one.order());
             last.is_some_and(|last| {
                 let (at_ms, sequence) = last.order();
-                let highest = sequence + i64::from(last.end_ms.is_some());
+                let highest = sequence + i64::from(last.has_end);
                 slot.observed_at_ms == at_ms && (sequence..=highest).contains(&slot.sequence)
             })
         }
@@ -245,7 +245,7 @@ fn are_checks(stored: &[&StoredCheck], heard: &[Arc<Heard>], at_ms: i64) -> bool
     let stored = stored
         .iter()
         .map(|check| (&check.report[..], check.is_open));
-    stored.eq(fresh.map(|one| (&one.bytes[..], one.is_open(at_ms))))
+    stored.eq(fresh.map(|one| (&one.bytes[..], one.is_attack())))
 }
 
 /// Is the timer of the object due at `at_ms` or earlier?
@@ -300,6 +300,7 @@ mod tests {
             scenario: SiteAttackScenario::NAME.to_owned(),
             freshness_ms: 1_000,
             max_validity_ms: 10_000,
+            max_skew_ms: 10_000,
             forget_after_ms: None,
             quorum: 2,
             weights: BTreeMap::new(),

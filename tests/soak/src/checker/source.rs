@@ -36,9 +36,8 @@ pub enum Judged {
     Bad(&'static str),
     /// The service must apply this change to the object with this id.
     Good(String, Change),
-    /// The service must apply this change to the object with this id, if it processes the record at this time (in ms
-    /// since 1970) or later. Before that, it must reject the record, because its time of observation is too far in the
-    /// future.
+    /// The service must apply this change to the object with this id, and keep the report's time if it processes the
+    /// record at this time (in ms since 1970) or later. Before that, an earlier release rejects the record.
     GoodFrom(i64, String, Change),
 }
 

@@ -29,8 +29,8 @@ pub struct Transitions {
     clocks: HashMap<i32, Clock>,
     /// Objects with a finding. They are not checked further, because the first difference would cause others.
     broken: HashSet<String>,
-    /// The objects with announced ends. The value is `true` if a report arrived long after its end. The model does not
-    /// cover that, so such an object is not checked further.
+    /// The objects with announced ends. The value is `true` if an earlier release may have processed one. That release
+    /// turns the end into a vote, so such an object is not checked further.
     with_ends: HashMap<String, bool>,
     /// The longest time by which an expiry was published late, in ms.
     late_ms: i64,
@@ -86,7 +86,7 @@ impl Transitions {
         self.broken.contains(id) || self.with_ends.get(id) == Some(&true)
     }
 
-    /// Number of objects with announced ends, and how many of them are no longer checked because of a late report.
+    /// Number of objects with announced ends, and how many of them are not checked because of an earlier release.
     pub fn with_ends(&self) -> (usize, usize) {
         let unknown = self.with_ends.values().filter(|is_unknown| **is_unknown);
         (self.with_ends.len(), unknown.count())
@@ -108,18 +108,6 @@ impl Transitions {
             let Some((id, input)) = self.input(stretch, record, judged) else {
                 continue;
             };
-            let latest_ms = if self.is_mixed {
-                stretch.until_ms
-            } else {
-                input.at_ms
-            };
-            if matches!(judged, Judged::GoodFrom(from_ms, ..) if latest_ms < *from_ms) {
-                let what = format!(
-                    "{id}: the report at offset {} is from the future, but was accepted",
-                    record.offset
-                );
-                findings.push(Finding::new(Class::Wrong, CHECK, what));
-            }
             self.note_end(&id, &input);
             let slot = work
                 .entry(id)
@@ -169,11 +157,12 @@ impl Transitions {
     /// Remembers the end that a report announces, if it does.
     fn note_end(&mut self, id: &str, input: &Input) {
         if let Change::Report(report, check, bytes) = &input.change
-            && let Some(end_ms) = self.rules.heard(report, check, bytes).end_ms
+            && self
+                .rules
+                .heard((report, check, bytes), None, input.at_ms)
+                .has_end
         {
-            // An earlier release can notice any end late.
-            let is_late = self.is_mixed || input.at_ms >= end_ms + self.rules.freshness_ms;
-            *self.with_ends.entry(id.to_owned()).or_default() |= is_late;
+            self.with_ends.insert(id.to_owned(), self.is_mixed);
         }
     }
 

@@ -55,6 +55,7 @@ impl History {
                     note: None,
                     expires_at_ms: None,
                     issued_at_ms: now_ms,
+                    ends_with_incident: false,
                 };
                 *value = self.schemas.set_state.encode(&command).ok()?;
             }

@@ -11,7 +11,7 @@ use super::Shape;
 const PLAIN: &str = "site";
 /// Agents have several checks. Some say how long a report holds, but their attacks end only by another report.
 const CHECKS: &str = "checks";
-/// Like [`CHECKS`], but attacks also end by `valid_until_ms`. These objects get a new id after each silence.
+/// Like [`CHECKS`], but incidents also end by `valid_until_ms`. These objects get a new id after each silence.
 pub(super) const ENDS: &str = "ends";
 /// So many agents report that the service must remove expired votes. Some of them have checks.
 pub(super) const CROWD: &str = "crowd";
@@ -33,10 +33,7 @@ pub(super) fn fields(report: &SiteAttackReport, shape: &Shape) -> CheckFields {
         return fields;
     }
     let is_attack = report.verdict == SiteAttackVerdict::UnderAttack;
-    let validity_ms = match is_attack {
-        true if report.object_id.starts_with(ENDS) => shape.max_validity_ms - shape.freshness_ms,
-        true => shape.max_validity_ms + 1,
-        false => shape.max_validity_ms,
-    };
+    let is_cut = is_attack && !report.object_id.starts_with(ENDS);
+    let validity_ms = shape.max_validity_ms + i64::from(is_cut);
     fields.valid_until(report.observed_at_ms + validity_ms)
 }

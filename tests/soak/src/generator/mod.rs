@@ -182,6 +182,7 @@ impl History {
             note: Some(format!("probe-{note}")),
             expires_at_ms: None,
             issued_at_ms: now_ms,
+            ends_with_incident: false,
         };
         self.framed(id, &self.schemas.set_state, &command)
     }
@@ -307,7 +308,7 @@ impl History {
     }
 
     /// Generates a report whose observation time is in the future: within the service's limit, just beyond it, or far
-    /// beyond it. If it is just beyond the limit, it depends on the time of processing whether the service accepts it.
+    /// beyond it. If it is just beyond the limit, it depends on the time of processing whether the report keeps its time.
     fn early(&mut self, now_ms: i64) -> Option<Write> {
         let mut report = self.report(now_ms)?;
         let skew_ms = self.shape.max_skew_ms;
@@ -344,6 +345,7 @@ impl History {
             note: Some(self.note()),
             expires_at_ms,
             issued_at_ms: now_ms,
+            ends_with_incident: false,
         };
         self.framed(&id, &self.schemas.set_state, &command)
     }

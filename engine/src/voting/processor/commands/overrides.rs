@@ -1,7 +1,6 @@
 //! Sets and ends the override of an object.
 
-use common::schema::Action;
-use common::schema::{Cause, ClearOverride, SetState, Verdict as _};
+use common::schema::{Action, Cause, ClearOverride, SetState, Severity, Verdict as _};
 
 use super::{Apply, Target, admission::check_end};
 use crate::{
@@ -41,12 +40,18 @@ impl Apply for SetState {
         let operator = self.operator.as_deref();
         let note = self.note.as_deref();
         update.command = Some(HistoryCommand::new(Action::SetState, operator, note));
+        let dismisses_alarm = verdict.severity() == Severity::Normal
+            && !verdict.is_routine()
+            && object.incident.is_some();
         object.override_ = Some(Box::new(OverrideRow {
             verdict: verdict_index(verdict),
             operator: self.operator,
             note: self.note,
             set_at_ms: self.issued_at_ms,
             expires_at_ms,
+            ends_with_incident: self.ends_with_incident
+                && dismisses_alarm
+                && update.has_sender_times,
         }));
         update.finish(
             object,

@@ -44,7 +44,8 @@ pub(crate) enum Validity {
     Freshness,
     /// Until this time; then the check is silent.
     SilentAt(i64),
-    /// Until this time; then the trouble has ended.
+    /// Until this time. Then events count as normal, and any other check is silent. If no agent reports trouble any more, the
+    /// incident ends.
     EndsAt(i64),
     /// The trouble ended at this time. From then on, the check counts as normal for the freshness of votes.
     EndedAt(i64),
@@ -75,8 +76,8 @@ impl Validity {
         };
         let limit_ms = observed_at_ms.saturating_add(max_validity_ms);
         let age_ms = now_ms.saturating_sub(observed_at_ms);
-        // An end that was cut to `max_validity_ms` is not one that the agent has announced, so it must not become a
-        // vote for normal. Neither must the end of a very old report.
+        // An end that was cut to `max_validity_ms` is not one that the agent has announced, so it must not end an incident.
+        // Neither must the end of a very old report.
         let is_history = until_ms <= now_ms && age_ms >= SUSPICIOUS_AGE_MS.end;
         if !is_trouble || until_ms > limit_ms || is_history {
             return Self::SilentAt(until_ms.min(limit_ms));
@@ -163,16 +164,24 @@ impl Check {
         }
     }
 
-    /// Ends the trouble if its announced end has come. `normal` is the scenario's normal vote. Returns `true` if so.
-    pub(super) fn end_if_due(&mut self, normal: StoredValue, now_ms: i64) -> bool {
+    /// Does the check report trouble in so many words, and not by events?
+    pub(crate) fn is_alert(&self) -> bool {
+        self.is_trouble && self.events.is_none()
+    }
+
+    /// Returns `true` if the announced end of the trouble has come. Events then count as `normal`, because a log that shows no
+    /// more attacks says so. An alert keeps its vote and expires, because its monitor may have died.
+    pub(super) fn end_if_due(&mut self, normal: Option<StoredValue>, now_ms: i64) -> bool {
         let at_ms = match self.validity {
             Validity::EndsAt(at_ms) if at_ms <= now_ms => at_ms,
             _ => return false,
         };
-        self.validity = Validity::EndedAt(at_ms);
-        self.vote = normal;
-        self.is_trouble = false;
-        self.recurrence = None;
+        if let Some(normal) = normal.filter(|_| self.events.is_some()) {
+            self.validity = Validity::EndedAt(at_ms);
+            self.vote = normal;
+            self.is_trouble = false;
+            self.recurrence = None;
+        }
         true
     }
 

@@ -328,7 +328,9 @@ impl AgentChecks {
         now_ms: i64,
     ) -> ChecksExpired {
         let expired = self.remove_expired(normal, freshness_ms, now_ms);
-        if let Some(ended) = expired.silent.as_ref().filter(|check| check.has_ended()) {
+        let had_end =
+            |check: &&Check| matches!(check.validity, Validity::EndsAt(_) | Validity::EndedAt(_));
+        if let Some(ended) = expired.silent.as_ref().filter(had_end) {
             let next = (ended.observed_at_ms, ended.sequence.saturating_add(1));
             self.removed = self.removed.max(Some(next));
         }
@@ -345,12 +347,31 @@ impl AgentChecks {
     ) -> ChecksExpired {
         let mut has_trouble_ended = false;
         for check in &mut self.checks {
-            has_trouble_ended |= normal.is_some_and(|normal| check.end_if_due(normal, now_ms));
+            has_trouble_ended |= check.end_if_due(normal, now_ms);
         }
-        let silent = self.checks.extract_if(.., |check: &mut Check| {
-            check.expiry_ms(freshness_ms) <= now_ms
+        let is_expired = |check: &Check| check.expiry_ms(freshness_ms) <= now_ms;
+        let alerts = self
+            .checks
+            .iter()
+            .filter(|check| check.is_alert() && is_expired(check));
+        let last_alert_ms = alerts.map(|check| check.observed_at_ms).max();
+        // What the agent said about its other checks before it fell silent is no all-clear for the alert.
+        let is_overtaken = |check: &Check| {
+            Some(check.vote) == normal
+                && check.events.is_none()
+                && Some(check.observed_at_ms) <= last_alert_ms
+        };
+        let silent = self
+            .checks
+            .extract_if(.., |check| is_expired(check) || is_overtaken(check));
+        let silent = silent.max_by_key(|check| {
+            (
+                check.observed_at_ms,
+                check.is_alert(),
+                check.sequence,
+                check.has_ended(),
+            )
         });
-        let silent = silent.max_by_key(|check| (check.order(), check.has_ended()));
         self.removed = self.removed.max(silent.as_ref().map(Check::order));
         while self.checks.len() > MAX_CHECKS {
             let oldest = (0..self.checks.len())

@@ -80,7 +80,7 @@ async fn many_reports_come_in_one_request() -> Result<()> {
             let remarks = answer[list].as_array().into_iter().flatten();
             remarks.map(|one| json!([one["index"], one["status"]])).collect()
         };
-        let expected = json!([202, 3, [[2, 422], [3, 422], [4, 422], [5, 422], [6, 413], [7, 422]], [[8, 202]]]);
+        let expected = json!([202, 4, [[2, 422], [3, 422], [5, 422], [6, 413], [7, 422]], [[4, 202], [8, 202]]]);
         ensure!(json!([status, answer["accepted"], remarks("refused"), remarks("warnings")]) == expected, "{answer}");
 
         let others = json!([vote("b", "CLEAR"), vote("c", "CLEAR"), vote("d", "CLEAR"), vote("e", "UNDER_ATTACK")]);

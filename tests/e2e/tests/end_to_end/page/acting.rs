@@ -103,6 +103,7 @@ async fn the_page_shows_what_is_attacked_and_why() -> Result<()> {
         keys_act(browser, &api).await?;
         silences_end(app, browser, &api).await?;
         last_night(browser).await?;
+        a_dismissal_ends_with_its_alarm(app, browser, &api).await?;
         a_partial_outage_is_shown(browser).await
     })
     .await
@@ -297,6 +298,36 @@ async fn silences_end(app: &Application, browser: &Browser, api: &Api) -> Result
     app.topics()?.report(&old).await?;
     shows(browser, "#panel .silent", "2 h late").await?;
     shows(browser, "#headline", "Reports arrive too late").await?;
+    Ok(())
+}
+
+async fn a_dismissal_ends_with_its_alarm(
+    app: &Application,
+    browser: &Browser,
+    api: &Api,
+) -> Result<()> {
+    let topics = app.topics()?;
+    let both_say = async |verdict, sequence| {
+        for agent in ["waf-1", "waf-2"] {
+            let vote = report("five.example", agent, verdict, sequence);
+            topics.report(&vote).await?;
+        }
+        anyhow::Ok(())
+    };
+    both_say(UnderAttack, 1).await?;
+    go_to(browser, "#/objects/five%2Eexample").await?;
+    shows(browser, "#panel .verdict", "under attack").await?;
+
+    browser.point("#panel [value=override]", true).await?;
+    let choose = "const verdict = document.querySelector('#panel [name=verdict]');\
+        verdict.value = 'CLEAR'; verdict.dispatchEvent(new Event('change'))";
+    browser.run(choose, json!([])).await?;
+    browser.point("#panel .go", true).await?;
+    shows(browser, "#panel .orders", "until the agents recover").await?;
+
+    both_say(Clear, 2).await?;
+    let look = async || Ok(api.state("five.example").await?.override_);
+    until("the dismissal has ended", TIMEOUT, look, Option::is_none).await?;
     Ok(())
 }
 

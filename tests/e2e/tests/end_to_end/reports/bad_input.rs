@@ -29,8 +29,8 @@ async fn bad_records(topics: &Topics) -> Result<Vec<Bad>> {
     let registry = topics.registry();
     let encoder = registry.encoder(reports, SITE_ATTACK_REPORT).await;
     let good = encoder.encode(&report(SITE, "waf-1", Clear, 1))?;
-    let mut future = report(SITE, "waf-1", Clear, 1);
-    future.observed_at_ms += 3_600_000;
+    let mut in_microseconds = report(SITE, "waf-1", Clear, 1);
+    in_microseconds.observed_at_ms *= 1_000;
     let newer = registry
         .register(&format!("{reports}-newer"), &newer_schema())
         .await?;
@@ -73,7 +73,7 @@ async fn bad_records(topics: &Topics) -> Result<Vec<Bad>> {
         bad(None, &good, "invalid-object-id"),
         bad(Some(vec![b'x'; 513]), &good, "invalid-object-id"),
         bad(Some(b"other.example.com".to_vec()), &good, "key-mismatch"),
-        bad(site(), &encoder.encode(&future)?, "from-the-future"),
+        bad(site(), &encoder.encode(&in_microseconds)?, "malformed"),
         bad(site(), &huge, "too-large"),
     ])
 }

@@ -66,7 +66,7 @@ async fn an_agent_whose_clock_jumps_is_believed_again() -> Result<()> {
         let clear = |version| ("CLEAR".to_owned(), version);
         let steps = [
             ("it begins", UnderAttack, 0, attacked(1)),
-            ("far ahead: a dead letter", Clear, HOUR, attacked(1)),
+            ("far ahead: from its arrival", Clear, HOUR, clear(2)),
             ("a little ahead: allowed", Clear, 30 * SECOND, clear(2)),
             ("set right: this looks older", UnderAttack, SECOND, clear(2)),
             ("and this", UnderAttack, 29 * SECOND, clear(2)),
@@ -85,9 +85,7 @@ async fn an_agent_whose_clock_jumps_is_believed_again() -> Result<()> {
             ensure!(seen == expected, "{what}: {seen:?}, not {expected:?}");
         }
 
-        let letters = topics.dead_letters().await?;
-        let reasons: Vec<&str> = letters.iter().map(|l| l.reason.as_str()).collect();
-        ensure!(reasons == ["from-the-future"], "{reasons:?}");
+        ensure!(topics.dead_letters().await?.is_empty());
         let ignored = service.metrics().await?;
         let ignored = ignored.sum(
             "shared_state_reports_ignored_total",

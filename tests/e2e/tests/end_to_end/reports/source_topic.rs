@@ -323,10 +323,7 @@ async fn json_counts_and_other_records_are_dead_letters_that_name_their_origin()
             ),
             (valid[..valid.len() - 1].to_vec(), "malformed"),
             (probes.value("", 0, true, now_ms())?, "invalid-object-id"),
-            (
-                probes.value(BANK, 0, true, now_ms() + 3_600_000)?,
-                "from-the-future",
-            ),
+            (probes.value(BANK, 0, true, now_ms() * 1_000)?, "malformed"),
         ] {
             expected.push((
                 probes.topic.clone(),

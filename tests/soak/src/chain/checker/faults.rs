@@ -26,6 +26,8 @@ pub(in crate::chain) enum Cause {
     AgentSilent,
     /// Too few steady agents are left, and the message has the `--expect-agent` to paste.
     TooFewSteadyAgents,
+    /// An object has lost the voters that an alarm needs.
+    VotersLost,
     StaleVotes,
     TroubleMissed,
     ChannelDown,

@@ -61,6 +61,13 @@ pub struct Unexplained {
     pub at_ms: Option<i64>,
 }
 
+impl Input {
+    /// Is it a report from a fast clock?
+    fn is_early(&self, rules: &Rules) -> bool {
+        matches!(&self.change, Change::Report(report, ..) if report.observed_at_ms > self.at_ms + rules.max_skew_ms)
+    }
+}
+
 /// How far a search has come. The module documentation describes the search.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Place {
@@ -238,6 +245,7 @@ impl Timeline {
             return None;
         }
         let mut object = place.object.clone()?;
+        object.expect(state);
         let effect = match object.expire(world.rules, &self.id, at_ms) {
             Effect::Silent => object.repeat(world.rules, &self.id, state),
             effect => effect,
@@ -285,7 +293,8 @@ impl Timeline {
         wanted: &Effect,
     ) -> Option<Place> {
         let apply = |at_ms| self.apply(world, place, input, wanted, at_ms);
-        if !world.is_mixed {
+        // An earlier release rejects a report from a fast clock.
+        if !world.is_mixed || input.is_early(world.rules) {
             return apply(input.at_ms);
         }
         let from_ms = place.now_ms.max(input.at_ms - EARLY_MS);
@@ -295,7 +304,12 @@ impl Timeline {
         match (wanted, &input.change) {
             (Effect::Transition(state), _) => times = vec![state.since_ms],
             (_, Change::Report(report, check, bytes)) => {
-                times.extend(world.rules.heard(report, check, bytes).turning_points());
+                times.push(
+                    world
+                        .rules
+                        .heard((report, check, bytes), place.object.as_ref(), from_ms)
+                        .expiry_ms,
+                );
             }
             (_, Change::Set(command)) => times.extend(command.expires_at_ms),
             (_, Change::Clear | Change::Delete) => {}
@@ -321,10 +335,17 @@ impl Timeline {
             return None;
         }
         let mut object = place.object.clone();
+        if let (Some(object), Effect::Transition(found)) = (&mut object, wanted) {
+            object.expect(found);
+        }
         let is_kept = *wanted == Effect::Silent && world.clock.after_grace_ms(at_ms) > at_ms;
         let mut effect = match (&mut object, &input.change) {
             (Some(object), Change::Report(report, check, bytes)) if is_kept => {
-                object.hear(world.rules.heard(report, check, bytes));
+                object.hear(
+                    world
+                        .rules
+                        .heard((report, check, bytes), Some(object), at_ms),
+                );
                 Effect::Silent
             }
             (Some(object), Change::Set(command))
@@ -338,6 +359,8 @@ impl Timeline {
         };
         if let (Effect::Silent, Effect::Transition(found), Some(object)) =
             (&effect, wanted, &mut object)
+            && found.since_ms == at_ms
+            && found.cause != Cause::Expiry
         {
             effect = object.repeat(world.rules, &self.id, found);
         }

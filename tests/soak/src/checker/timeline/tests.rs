@@ -22,6 +22,7 @@ fn rules(forgets: bool) -> Rules {
         scenario: SiteAttackScenario::NAME.to_owned(),
         freshness_ms: FRESHNESS_MS,
         max_validity_ms: 7 * 86_400_000,
+        max_skew_ms: engine::testing::MAX_SKEW_MS,
         forget_after_ms: forgets.then_some(FORGET_AFTER_MS),
         quorum: 2,
         weights: BTreeMap::from([("a0".to_owned(), 2)]),
@@ -87,6 +88,7 @@ fn history(seed: u64, records: usize, forgets: bool) -> History {
                     .percent(70)
                     .then(|| at_ms + random.between(-100, 900)),
                 issued_at_ms: at_ms,
+                ends_with_incident: false,
             }),
             _ => {
                 let report = report(&mut random, &id, at_ms);
@@ -122,7 +124,9 @@ fn report(random: &mut Random, id: &str, at_ms: i64) -> SiteAttackReport {
             0 => SiteAttackVerdict::Clear,
             _ => SiteAttackVerdict::UnderAttack,
         },
-        observed_at_ms: at_ms + random.between(-1_200, 300),
+        observed_at_ms: at_ms
+            + random.between(-1_200, 300)
+            + i64::from(random.percent(5)) * 3_600_000,
         sequence: random.between(0, 3),
         attack_kind: Some(kind_of(rate.into())),
         requests_per_second: Some(rate.into()),
@@ -130,18 +134,16 @@ fn report(random: &mut Random, id: &str, at_ms: i64) -> SiteAttackReport {
     }
 }
 
-/// Agent `a1` has checks, and `a2` also says how long they hold. Its ends are noticed within one freshness.
+/// Agent `a1` has checks, and `a2` also says how long they hold.
 fn check_fields(random: &mut Random, report: &SiteAttackReport) -> CheckFields {
     let fields = match random.below(3) {
         0 => CheckFields::default(),
         check => CheckFields::named(&check.to_string()),
     };
-    let end_ms = report.observed_at_ms + 400;
-    match (report.agent_id.as_str(), report.verdict) {
-        ("a0", _) => CheckFields::default(),
-        ("a1", _) => fields,
-        (_, SiteAttackVerdict::UnderAttack) => fields.valid_until(end_ms),
-        (_, SiteAttackVerdict::Clear) => fields.valid_until(end_ms + FRESHNESS_MS),
+    match report.agent_id.as_str() {
+        "a0" => CheckFields::default(),
+        "a1" => fields,
+        _ => fields.valid_until(report.observed_at_ms + 1_400),
     }
 }
 
@@ -183,7 +185,9 @@ fn an_earlier_release_may_be_late_but_may_not_lose_or_repeat_a_state() {
     for seed in 0..10 {
         let mut history = history(seed, 60, false);
         for input in history.inputs.values_mut().flatten() {
-            input.at_ms -= 2_000;
+            if !input.is_early(&rules(false)) {
+                input.at_ms -= 2_000;
+            }
         }
         assert!(check(&history).is_err());
         history.is_mixed = true;

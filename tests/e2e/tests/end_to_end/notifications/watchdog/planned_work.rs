@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use axum::http::Method;
+use common::http::alerting::StoredWork;
 use e2e::{Application, Service, TIMEOUT, run_test, until};
 use serde_json::json;
 use test_servers::port::Port;
@@ -61,7 +62,7 @@ async fn a_planned_repair_is_no_outage_unless_the_service_stays_away() -> Result
         service.terminate().await?;
         let stopped = Instant::now();
         run(app, "repartition --to 2 --execute").await?;
-        // Only the journal can tell the new process of the plan.
+        // Only Kafka can tell the new process of the plan.
         notifier.terminate().await?;
         notifier.restart().await?;
         while stopped.elapsed() < 2 * OUTAGE_AFTER {
@@ -79,6 +80,45 @@ async fn a_planned_repair_is_no_outage_unless_the_service_stays_away() -> Result
 
         plan_work(app, &service, TIMEOUT).await?;
         service.terminate().await?;
+        ops.next_mail("ALERTING INTERRUPTED", "is unavailable")
+            .await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_notifier_learns_from_kafka_that_the_work_has_ended() -> Result<()> {
+    run_test("work-ended", async |app| {
+        let mut service = app.state_service("a", &[LASTING_VOTES, ("partitions", "1")])?;
+        service.ready().await?;
+        let mut ops = Operators::start().await?;
+        let url = service.url().await?;
+        let after = format!("{}s", OUTAGE_AFTER.as_secs());
+        let flags = [("outage-after", &*after), ("service-url", &url)];
+        let mut notifier = ops.notifier(app, "n", &flags)?;
+        plan_work(app, &service, Duration::from_hours(1)).await?;
+        notifier.terminate().await?;
+
+        let answer = service
+            .api()
+            .await?
+            .request(Method::DELETE, SILENCE, None)
+            .await?;
+        ensure!(answer.status.is_success(), "{answer:?}");
+        let topics = app.topics()?;
+        let has_ended = async || {
+            let records = topics.read(&app.names().instances).await?;
+            let mut rows = records
+                .iter()
+                .filter(|record| record.key_text() == StoredWork::KEY);
+            let row = rows.next_back().and_then(|row| row.value.as_deref());
+            let work: Option<StoredWork> = row.map(serde_json::from_slice).transpose()?;
+            Ok(work.is_some_and(|work| work.planned_work.is_none()))
+        };
+        until("the end is stored", TIMEOUT, has_ended, |has| *has).await?;
+        service.kill().await?;
+
+        notifier.restart().await?;
         ops.next_mail("ALERTING INTERRUPTED", "is unavailable")
             .await
     })
