@@ -5,6 +5,7 @@ pub mod alerting;
 #[doc(hidden)]
 pub mod notices;
 mod problem;
+pub mod proxies;
 pub mod server;
 
 pub use problem::{Problem, panicked};

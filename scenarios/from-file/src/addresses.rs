@@ -78,6 +78,8 @@ pub(crate) struct AddressRules {
     pub(crate) widest_ipv6: u8,
     /// Sorted, and without overlaps.
     never: Vec<IpNet>,
+    /// The known proxies, in the same form. Empty unless the scenario bans addresses.
+    proxies: Vec<IpNet>,
 }
 
 impl AddressRules {
@@ -92,7 +94,13 @@ impl AddressRules {
             widest_ipv4,
             widest_ipv6,
             never: IpNet::aggregate(never),
+            proxies: Vec::new(),
         }
+    }
+
+    /// Also protects the known proxies. Banning one of them would block all visitors behind it.
+    pub(crate) fn protect_proxies(&mut self) {
+        self.proxies = IpNet::aggregate(&common::http::proxies::all().collect());
     }
 
     /// The protected networks, as people write them.
@@ -114,17 +122,17 @@ impl AddressRules {
                 "{network} is too wide: {key} of the rule file allows /{widest}"
             ));
         }
-        let next = self
-            .never
-            .partition_point(|never| never.broadcast() < network.network());
-        if let Some(never) = self
-            .never
-            .get(next)
-            .filter(|never| never.network() <= network.broadcast())
-        {
-            let (network, never) = (spelled(network), spelled(*never));
+        if let Some(never) = first_overlap(&self.never, network) {
             return Err(format!(
-                "{network} is protected: the rule file has {never} in never"
+                "{} is protected: the rule file has {} in never",
+                spelled(network),
+                spelled(never)
+            ));
+        }
+        if let Some(proxies) = first_overlap(&self.proxies, network) {
+            return Err(format!(
+                "{} is protected: {proxies} is a network of proxies, so let the edge log the client's address instead",
+                spelled(network)
             ));
         }
         // A server with a socket for both families sees each IPv4 client in this network.
@@ -135,6 +143,13 @@ impl AddressRules {
         }
         Ok(())
     }
+}
+
+/// The first of the `sorted` networks that shares an address with `network`.
+fn first_overlap(sorted: &[IpNet], network: IpNet) -> Option<IpNet> {
+    let lower = sorted.partition_point(|one| one.broadcast() < network.network());
+    let next = sorted.get(lower).copied();
+    next.filter(|next| next.network() <= network.broadcast())
 }
 
 #[cfg(test)]

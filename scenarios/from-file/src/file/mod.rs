@@ -296,9 +296,9 @@ fn is_name(name: &str, is_letter: fn(&char) -> bool, separator: char) -> bool {
 impl Written {
     /// What is valid, but probably not meant. The defaults cannot mend it, because they would change the meaning of existing files.
     fn warnings(&self) -> Vec<String> {
-        let mut verdicts = self.verdicts.get_ref().iter();
-        let routine = verdicts.find(|verdict| verdict.severity == WrittenSeverity::Routine);
-        let routine = routine.filter(|_| self.quorum.is_none() && self.without_votes.is_none());
+        let routine = self
+            .routine_verdict()
+            .filter(|_| self.quorum.is_none() && self.without_votes.is_none());
         let warning = routine.map(|verdict| {
             format!(
                 "warning: when {} ends, an object becomes {UNDETERMINED} instead of normal: set quorum = 0",
@@ -306,6 +306,12 @@ impl Written {
             )
         });
         warning.into_iter().collect()
+    }
+
+    /// The first verdict that is routine, such as a ban.
+    fn routine_verdict(&self) -> Option<&WrittenVerdict> {
+        let mut verdicts = self.verdicts.get_ref().iter();
+        verdicts.find(|verdict| verdict.severity == WrittenSeverity::Routine)
     }
 
     /// The rule and its place, if agents report numbers.
@@ -499,12 +505,11 @@ impl Written {
             mistakes.unless(network.is_some(), text.span(), what);
             never.extend(network);
         }
-        Some(AddressRules::new(
-            ipv6_prefix,
-            widest_ipv4,
-            widest_ipv6,
-            &never,
-        ))
+        let mut rules = AddressRules::new(ipv6_prefix, widest_ipv4, widest_ipv6, &never);
+        if self.routine_verdict().is_some() {
+            rules.protect_proxies();
+        }
+        Some(rules)
     }
 
     /// How the numbers of the agents become one.

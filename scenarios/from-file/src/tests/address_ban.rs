@@ -185,3 +185,32 @@ fn events_ban_only_from_their_threshold() {
     driver.advance_to(T0 + MINUTE);
     assert_eq!(driver.state(ADDRESS).unwrap().verdict, "ALLOWED");
 }
+
+#[test]
+fn a_known_proxy_is_never_banned() {
+    let mut driver = driver();
+    for network in common::http::proxies::all() {
+        for address in [network.network(), network.broadcast()] {
+            let id = address.to_string();
+            for edge in ["edge-1", "edge-2"] {
+                ban(&mut driver, &id, edge, "probing", MINUTE);
+            }
+            assert_eq!(driver.state(&id), None, "{id}");
+        }
+    }
+}
+
+#[test]
+fn proxies_are_protected_by_each_file_that_bans_and_by_no_other() {
+    for (severity, is_protected) in [("routine", true), ("critical", false)] {
+        let text = format!(
+            "name = 'own'\nobjects = 'addresses'\nfreshness = '1h'\nverdicts = [{{ name = 'GOOD', severity = 'normal' }}, \
+             {{ name = 'BAD', severity = '{severity}' }}]"
+        );
+        let rules = File::parse(&text).unwrap().addresses.unwrap();
+        for id in ["162.158.0.1", "::ffff:35.191.0.1", "130.211.0.0/16"] {
+            assert_eq!(rules.check(id).is_err(), is_protected, "{severity} {id}");
+        }
+        assert_eq!(rules.check("130.211.4.0"), Ok(()));
+    }
+}
