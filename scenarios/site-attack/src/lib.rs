@@ -1,4 +1,4 @@
-//! Decides whether a site is under attack, by a majority vote over the latest report of each agent.
+//! Decides whether a site is under attack, by a majority vote over the latest report of each agent, or by the events in its logs.
 
 use std::borrow::Cow;
 
@@ -73,7 +73,11 @@ impl Scenario for SiteAttackScenario {
     }
 
     fn vote_of_combined_events(&self) -> Option<SiteAttackVerdict> {
-        self.rules.count_together.then_some(UnderAttack)
+        (self.rules.count_together || self.rules.events_need_no_vote()).then_some(UnderAttack)
+    }
+
+    fn verdict_of_combined_events(&self) -> Option<SiteAttackVerdict> {
+        self.rules.events_need_no_vote().then_some(UnderAttack)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests the rules of the scenario. The engine tests what all scenarios have, such as expiry, overrides and incidents.
 
 use common::schema::{
-    SITE_ATTACK_REPORT, SiteAttackReport,
+    CheckFields, SITE_ATTACK_REPORT, SiteAttackReport,
     SiteAttackVerdict::{Clear, UnderAttack},
     UNDETERMINED,
 };
@@ -50,6 +50,72 @@ fn the_majority_decides_unless_edges_count_together() {
                 driver.report(SITE, &report(agent, *verdict));
             }
             assert_eq!(driver.state(SITE).unwrap().verdict, expected, "{votes:?}");
+        }
+    }
+}
+
+/// Plays the steps of `story`, and returns the verdict. `a!` and `a.` are ordinary votes of the agent `a`, for an attack and for none.
+/// `a2` is an event about the attacker 2, of which three are needed. `~` lets all votes and events expire.
+fn verdict_after(flags: &[&str], story: &str) -> String {
+    let mut driver = TestDriver::<SiteAttackScenario>::with_flags(flags, T0);
+    for step in story.split(' ') {
+        let now_ms = driver.now_ms() + if step == "~" { 600_000 } else { 1_000 };
+        driver.advance_to(now_ms);
+        let (agent, what) = step.split_at(1);
+        let report = SiteAttackReport {
+            observed_at_ms: now_ms,
+            ..report(agent, if what == "." { Clear } else { UnderAttack })
+        };
+        match what {
+            "" => {}
+            "!" | "." => driver.report(SITE, &report),
+            attacker => {
+                let event = CheckFields::named("log").event(3, Some(attacker));
+                driver.report_check(SITE, &report, &event.valid_until(now_ms + 120_000));
+            }
+        }
+    }
+    driver.state(SITE).unwrap().verdict
+}
+
+#[test]
+fn events_count_together_and_other_votes_need_their_quorum() {
+    for (story, expected) in [
+        ("a1 a2", "CLEAR"),
+        ("a1 a2 a3", "UNDER_ATTACK"),
+        ("a1 b2 c3", "UNDER_ATTACK"),
+        ("a1 b1 c1", "CLEAR"),
+        // A quiet log is no missing vote.
+        ("a1 ~", "CLEAR"),
+        ("a1 a2 a3 ~", "CLEAR"),
+        ("m! ~ a1 a2 a3 ~", "CLEAR"),
+        // Monitors and logs do not outvote each other.
+        ("m. n. a1 a2 a3", "UNDER_ATTACK"),
+        ("a1 b1 c1 m! n!", "UNDER_ATTACK"),
+        ("a1 a! m!", "UNDER_ATTACK"),
+        // One bad monitor wakes nobody.
+        ("m!", UNDETERMINED),
+        ("a1 m!", "CLEAR"),
+        ("a1 a!", "CLEAR"),
+        ("a1 m! n.", UNDETERMINED),
+        // Silence does not end an alarm of monitors.
+        ("m. n. ~", UNDETERMINED),
+        ("a1 m! n! ~ a2", UNDETERMINED),
+        ("a1 m! n! ~ m. n.", "CLEAR"),
+    ] {
+        assert_eq!(verdict_after(&[], story), expected, "{story}");
+    }
+}
+
+#[test]
+fn edges_vote_if_the_user_has_asked_for_a_vote() {
+    for flag in ["--quorum=2", "--votes-for=UNDER_ATTACK=2", "--weight=a=1"] {
+        for (story, expected) in [
+            ("a1 a2 a3", UNDETERMINED),
+            ("a1 b2 c3", "CLEAR"),
+            ("a1 a2 a3 b1 b2 b3", "UNDER_ATTACK"),
+        ] {
+            assert_eq!(verdict_after(&[flag], story), expected, "{flag} {story}");
         }
     }
 }

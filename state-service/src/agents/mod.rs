@@ -217,6 +217,7 @@ impl AgentService {
         }
         facts.add_missed(self.activity.missed_trouble(now_ms));
         self.senders.add_losses(&mut facts, now_ms);
+        facts.has_logs = self.senders.has_recent_log(now_ms);
         facts.add_writes(&self.objects.writer.abandoned.lock(), now_ms);
         let cluster = &self.objects.cluster;
         facts.add_copies(&cluster.copier_losses.lock(), now_ms);

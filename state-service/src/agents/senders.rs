@@ -95,6 +95,8 @@ pub(crate) struct SenderLog {
     by_address: Mutex<(RecentNames<Option<Fault>>, LogLimit)>,
     /// The reports that the service could not store. That is not the fault of an agent.
     unstored: Mutex<Fates>,
+    /// When a hook last received a log, in ms since 1970.
+    last_log_ms: Mutex<Option<i64>>,
 }
 
 fn cut(text: &str, bytes: usize) -> String {
@@ -222,6 +224,16 @@ impl SenderLog {
     /// Notes that the running service could not store a report. Many monitors do not send it again.
     pub(crate) fn unstored(&self, reason: &str, now_ms: i64) {
         self.unstored.lock().lost(reason, now_ms);
+    }
+
+    /// Notes that a hook has received a log.
+    pub(crate) fn heard_log(&self, now_ms: i64) {
+        *self.last_log_ms.lock() = Some(now_ms);
+    }
+
+    pub(super) fn has_recent_log(&self, now_ms: i64) -> bool {
+        let last_log_ms = *self.last_log_ms.lock();
+        last_log_ms.is_some_and(|at_ms| now_ms - at_ms < SEEN_FOR_MS)
     }
 
     pub(super) fn add_losses(&self, facts: &mut AlertingFacts, now_ms: i64) {

@@ -169,6 +169,9 @@ async fn receive_hook(
     }
     let login = sender.login.clone();
     let batch = origin(sender, &body, true);
+    if app.objects.hooks.get(&tool).is_ok_and(Mapping::has_events) {
+        app.agents.senders.heard_log(now_ms());
+    }
     let ingested = app.objects.ingest_all(batch, move |objects, on_item| {
         map_hook(objects, &tool, &given, login.as_ref(), body, on_item)
     });

@@ -28,7 +28,7 @@ use engine::{
 };
 
 use crate::{
-    incidents::rules::{COUNT_TOGETHER, RuleFlags},
+    incidents::rules::RuleFlags,
     objects::report::ReportEncoder,
     offline::{OfflineApp, OfflineArgs, encoder},
 };
@@ -183,19 +183,11 @@ pub(crate) fn main<S: Scenario>(args: &[OsString]) -> ExitCode {
         .application
         .run(("backtest", S::name()), ExitCode::FAILURE, |application| {
             let has_today = (args.iter()).any(|arg| arg.as_encoded_bytes().starts_with(b"--today"));
-            let (mut archived, source) = rules::of_today::<S>(
+            let (archived, source) = rules::of_today::<S>(
                 application,
                 given.recording.is_some() || given.logs.has_files(),
                 has_today,
             )?;
-            let [_, new_args] = split(&[]);
-            let texts = texts_of_part::<BacktestConfig<S>>(new_args, &service);
-            let is_counting_open = texts
-                .as_ref()
-                .is_some_and(RuleFlags::<S>::leave_counting_open);
-            if given.logs.has_files() && is_counting_open {
-                archived.flags.push(COUNT_TOGETHER.to_owned());
-            }
             let [today, new] = split(&archived.to_args()).map(|args| {
                 let texts = texts_of_part::<BacktestConfig<S>>(args, &service);
                 archived.changed_to(
@@ -206,8 +198,7 @@ pub(crate) fn main<S: Scenario>(args: &[OsString]) -> ExitCode {
                 )
             });
             let rules = UsedRules { source, today, new };
-            let mut configs = split(&archived.to_args()).map(parse);
-            configs[0].logs.are_files_sites = is_counting_open;
+            let configs = split(&archived.to_args()).map(parse);
             run(&configs, rules, application).map(|()| ExitCode::SUCCESS)
         })
 }

@@ -146,7 +146,8 @@ impl BodyReader<'_> {
 
     fn read_text(&mut self, text: &str) {
         let request = self.request;
-        let threshold = RequestRule::given_in(request.given).map(|rule| rule.lowest_threshold());
+        let threshold =
+            RequestRule::of_hook(self.mapping, request).map(|rule| rule.lowest_threshold());
         self.batch = threshold.map(|threshold| threshold.batch_id(text, request.arrived_ms));
         let mappings = &self.hooks.mappings;
         let mapping = self.mapping;
@@ -188,7 +189,23 @@ impl BodyReader<'_> {
             self.speakers
                 .add(agent, sender.ok().flatten().filter(|_| vote.is_ok()));
         }
+        let vote = vote.and_then(|vote| self.unless_visitor(vote));
         self.add(vote);
+    }
+
+    /// By default, an ordinary request counts only if its client is busy.
+    fn unless_visitor(&mut self, mut vote: Vote) -> Result<Vote, NoVote> {
+        if !self.request.counts_busy_clients(self.mapping) {
+            return Ok(vote);
+        }
+        let senders = &self.hooks.senders;
+        if let Some(cause) = senders.mark_if_busy(&mut vote, self.request.arrived_ms) {
+            self.warn(vote.agent(), cause);
+        }
+        match &vote.event {
+            Some(event) if !event.is_attack && !event.is_of_busy_client => Err(NoVote::Harmless),
+            _ => Ok(vote),
+        }
     }
 
     fn vote(
@@ -201,6 +218,7 @@ impl BodyReader<'_> {
             terms: &hooks.mappings.terms,
             settings: &hooks.settings,
             alerts: &hooks.alerts,
+            senders: &hooks.senders,
             request: self.request,
             mapping: self.mapping,
             item,

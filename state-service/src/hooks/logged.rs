@@ -9,10 +9,11 @@ use super::{
     mapping::selectors::BodyItem,
     read::{
         Reading,
+        busy_clients::PageRequest,
+        pages::is_page,
         vote::{Event, Slot},
     },
     recognise::{Unpacked, unpack},
-    reduce::pages::is_page,
 };
 use crate::objects::fields::Fields;
 
@@ -87,6 +88,19 @@ impl Vote {
     }
 }
 
+impl LoggedVote<'_> {
+    /// See [`Vote::page_request`].
+    pub(crate) fn page_request(&self) -> Option<PageRequest<'_>> {
+        let event = self.event.as_ref();
+        let event = event.filter(|event| event.has_window && event.is_page())?;
+        Some(PageRequest {
+            client: event.client?,
+            may_be_proxy: event.is_proxy || event.forwards,
+            at_ms: self.observed_ms,
+        })
+    }
+}
+
 impl LoggedEvent<'_> {
     pub(crate) fn is_page(&self) -> bool {
         is_page(self.path, self.status, self.is_attack)
@@ -105,6 +119,7 @@ impl LoggedEvent<'_> {
             is_attack: self.is_attack,
             has_unique_id: true,
             is_of_access_log: self.is_of_access_log,
+            is_of_busy_client: false,
             details,
         }
     }
@@ -164,6 +179,7 @@ impl Hooks {
             terms: &self.mappings.terms,
             settings: &self.settings,
             alerts: &self.alerts,
+            senders: &self.senders,
             request,
             mapping,
             item,

@@ -29,6 +29,7 @@ pub(crate) use body::{HookBody, MappedBody, Speakers};
 pub(crate) use logged::{LogLine, LoggedEvent, LoggedVote};
 pub(crate) use mapping::Mapping;
 pub(crate) use read::{
+    busy_clients::{BusyClients, SenderLoad},
     clients::parse_proxy,
     per_site::{MAX_OWN_LEVELS, PerSite},
     request::{EventTiming, HookOptions, HookRequest, parse_sites},
@@ -38,7 +39,7 @@ pub(crate) use read::{
 pub(crate) use reduce::{
     CHUNK_ITEMS,
     events::reduce_by_time,
-    requests::{REQUEST_WINDOW_MS, RequestRule, RequestThreshold},
+    requests::{CountedRequests, REQUEST_WINDOW_MS, RequestRule, RequestThreshold},
 };
 
 /// The fields of a report, as JSON.

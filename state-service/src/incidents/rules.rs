@@ -3,7 +3,7 @@
 
 use std::{ffi::OsStr, sync::Arc, time::Duration};
 
-use clap::{Arg, ArgMatches, Args as _, Command, FromArgMatches as _, parser::ValueSource};
+use clap::{ArgMatches, Args as _, Command, FromArgMatches as _};
 use common::{
     avro::{Encoder, registry::Registry},
     kafka,
@@ -21,8 +21,6 @@ use super::rule_set::RuleSet;
 
 /// A running instance writes its rules again after this time, so that the retention of the topic never removes them.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_hours(1);
-/// The flag with which the events of all agents add up.
-pub(crate) const COUNT_TOGETHER: &str = "count-together";
 /// Time until the next attempt if the rules could not be written.
 const RETRY_INTERVAL: Duration = Duration::from_mins(1);
 
@@ -102,36 +100,6 @@ impl<S: Scenario> RuleFlags<S> {
     /// Reads rules that an instance has archived.
     pub(crate) fn archived(rules: &RuleSet) -> Result<Self, String> {
         Self::of(&rules.to_args())
-    }
-
-    /// Does the scenario have `--count-together`, and has the user set neither that nor a flag for a vote in `matches`?
-    pub(crate) fn leave_counting_open(matches: &ArgMatches) -> bool {
-        const COUNTING: [&str; 4] = [COUNT_TOGETHER, "quorum", "votes-for", "weight"];
-        let command = Self::command();
-        let is_set = |arg: &Arg| {
-            let id = arg.get_id().as_str();
-            // The values of a settings file look like defaults.
-            let usual = arg
-                .get_default_values()
-                .first()
-                .map_or("false".as_ref(), AsRef::<OsStr>::as_ref);
-            let is_given = matches
-                .value_source(id)
-                .is_some_and(|source| source != ValueSource::DefaultValue);
-            is_given
-                || matches
-                    .get_raw(id)
-                    .into_iter()
-                    .flatten()
-                    .any(|value| value != usual)
-        };
-        let mut counting = command
-            .get_arguments()
-            .filter(|arg| arg.get_long().is_some_and(|name| COUNTING.contains(&name)));
-        command
-            .get_arguments()
-            .any(|arg| arg.get_long() == Some(COUNT_TOGETHER))
-            && !counting.any(is_set)
     }
 
     /// Reads what [`Self::flags`] has returned.
@@ -340,7 +308,9 @@ mod tests {
         };
         for (one, other, is_same) in [
             ("freshness=60s", "freshness=1m", true),
-            ("max-validity=24h", "max-validity=1d quorum=2", true),
+            ("max-validity=24h", "max-validity=1d", true),
+            ("count-together", "count-together quorum=2", true),
+            ("freshness=1m", "quorum=2", false),
             ("weight=a=2,b=3", "weight=b=3,c=1,a=2", true),
             ("weight=a=2,a=3", "weight=a=3,a=2", false),
             ("quorum=2", "quorum=3", false),
@@ -454,6 +424,16 @@ mod tests {
             ))
         );
         assert_ne!(meaning(text), meaning(&text.replace("median", "mean")));
+    }
+
+    /// Release 0.9 has always archived the quorum, so its rules are read as they were meant.
+    #[test]
+    fn the_archived_flags_say_whether_events_need_a_vote() {
+        for (given, expected) in [(&[][..], true), (&["--quorum=2"], false)] {
+            let flags = Tested::flags(&Tested::command().get_matches_from(given));
+            let rules = Tested::of(&flags).unwrap().scenario;
+            assert_eq!(rules.events_need_no_vote(), expected, "{flags:?}");
+        }
     }
 
     #[test]

@@ -137,14 +137,11 @@ fn the_files_of_a_site_count_together_unless_a_flag_sets_up_a_vote() {
     ];
     for flags in ["", "--forget-after 7d", "--freshness 5m"] {
         let (_, printed) = backtest(&format!("--object shop {flags}"), &files);
-        assert_has(
-            &printed,
-            &["shop had 1 incident", ATTACKER, "with --count-together"],
-        );
+        assert_has(&printed, &["shop had 1 incident", ATTACKER]);
     }
     for flags in ["--votes-for UNDER_ATTACK=2", "--quorum 2"] {
         let (_, printed) = backtest(flags, &files);
-        assert_has(&printed, &["The log cannot tell", "add --count-together"]);
+        assert_has(&printed, &["The log cannot tell", "leave out --quorum"]);
     }
 }
 

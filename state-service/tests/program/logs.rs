@@ -214,7 +214,7 @@ fn no_incident_has_a_reason() {
     let unclear = format!("{harmless}\n{}", harmless.replace("502", "403").repeat(2));
     #[rustfmt::skip]
     let cases: [(&str, &[u8], bool, &str); 14] = [
-        ("--quorum 3", SAMPLE.as_bytes(), true, "add --count-together"),
+        ("--quorum 3", SAMPLE.as_bytes(), true, "leave out --quorum"),
         ("--sites example.org", SAMPLE.as_bytes(), true, "36  other sites"),
         ("--mapping coraza", SAMPLE.as_bytes(), false, "this line needs the mapping modsecurity"),
         ("--mapping prometheus", SAMPLE.as_bytes(), false, "has no [events]"),
@@ -226,7 +226,7 @@ fn no_incident_has_a_reason() {
         ("--count-together --ignore-rule 942100", SAMPLE.as_bytes(), true, "No minute had enough attackers for a mail on"),
         ("", proxied.as_bytes(), true, "420 of 724 requests look like proxies"),
         ("--sites blog.example.com", SAMPLE.as_bytes(), true, "too short for a usual level"),
-        ("--threshold 10", ACCESS_LOG.as_bytes(), true, "No minute had enough attackers for a mail between"),
+        ("--threshold 10", ACCESS_LOG.as_bytes(), true, "No minute stood out enough for a mail between"),
         ("--count-together --requests 400", ACCESS_LOG.as_bytes(), true, "A peak is near 400 requests"),
     ];
     for (flags, file, expected_ok, expected) in cases {

@@ -21,6 +21,12 @@ impl<const N: usize> MostFrequent<N> {
         self.trim();
     }
 
+    /// The count of `text`; 0 unless it is among the most frequent ones.
+    #[must_use]
+    pub fn count_of(&self, text: &str) -> u32 {
+        self.0.get(text).copied().unwrap_or(0)
+    }
+
     /// The texts with their counts, the most frequent one first.
     #[must_use]
     pub fn sorted(&self) -> Vec<(&str, u32)> {

@@ -235,9 +235,9 @@ fn edges_that_count_together_cannot_need_two_votes() {
     assert!(Sites::check(&rules)[0].contains("remove --votes-for"));
 }
 
-fn twins_that_count_together() -> Twins<Sites> {
+fn twins_with(rules: majority::EdgeRules) -> Twins<Sites> {
     Twins::new(
-        Sites::new(together()),
+        Sites::new(rules),
         ["a.example", "b.example", "c.example"],
         |_, seen| {
             let verdict = if seen.is_trouble {
@@ -252,16 +252,37 @@ fn twins_that_count_together() -> Twins<Sites> {
 
 #[test]
 fn twins_agree_if_edges_count_together() {
-    let twins = twins_that_count_together();
+    let twins = twins_with(together());
     twins.assert_equal();
     twins
+        .with_new_rules(Sites::majority(majority::Rules::default()))
+        .assert_equal();
+}
+
+#[test]
+fn twins_agree_if_events_need_no_vote() {
+    let twins = twins_with(majority::EdgeRules::default());
+    twins.assert_equal();
+    twins
+        .with_new_rules(Sites::majority(majority::Rules::default()))
+        .assert_equal();
+}
+
+/// That is what an upgrade does to a service without flags.
+#[test]
+fn twins_agree_if_events_stop_needing_a_vote() {
+    let edges_that_vote = majority::EdgeRules {
+        has_quorum: true,
+        ..Default::default()
+    };
+    twins_with(edges_that_vote)
         .with_new_rules(Sites::new(majority::EdgeRules::default()))
         .assert_equal();
 }
 
 #[test]
 fn verify_finds_a_repeated_deletion_in_the_last_commit_before_new_rules() {
-    let new_rules = Sites::new(majority::EdgeRules::default());
-    let twins = twins_that_count_together().with_new_rules(new_rules);
+    let new_rules = Sites::majority(majority::Rules::default());
+    let twins = twins_with(together()).with_new_rules(new_rules);
     twins.check(211).unwrap();
 }

@@ -15,6 +15,7 @@ impl Sites {
         Self(majority::EdgeRules {
             vote: rules.into(),
             count_together: false,
+            has_quorum: true,
         })
     }
 }
@@ -73,8 +74,12 @@ impl Scenario for Sites {
     }
 
     fn vote_of_combined_events(&self) -> Option<SiteAttackVerdict> {
-        self.0
-            .count_together
-            .then_some(SiteAttackVerdict::UnderAttack)
+        let is_combined = self.0.count_together || self.0.events_need_no_vote();
+        is_combined.then_some(SiteAttackVerdict::UnderAttack)
+    }
+
+    fn verdict_of_combined_events(&self) -> Option<SiteAttackVerdict> {
+        let needs_no_vote = self.0.events_need_no_vote();
+        needs_no_vote.then_some(SiteAttackVerdict::UnderAttack)
     }
 }

@@ -6,13 +6,13 @@ use common::schema::Phase;
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
-use super::Object;
+use super::{Object, checks::seriousness};
 use crate::voting::{
     agents::mutes::Mutes,
-    scenario::Scenario,
+    scenario::{Case, Scenario, VoteOf},
     votes::{
-        StoredValue,
-        checks::{Burst, Check, Checks, ChecksExpired, Events, Period, describe},
+        AnyTally as _, Decision, StoredValue, StoredVote,
+        checks::{AgentChecks, Burst, Check, Checks, ChecksExpired, Events, Period, describe},
     },
 };
 
@@ -24,8 +24,9 @@ const UPDATE_FACTOR: i64 = 10;
 /// A description names keys until they have this length, in bytes.
 const KEYS_BYTES: usize = 100;
 
-/// The last alarm that events with a window have raised. Stored rows contain this type, so a change needs a new section.
-#[derive(Debug, Serialize, Deserialize)]
+/// The last alarm that events with a window have raised. If events need no vote, an object has the default value from its first event
+/// on. Stored rows contain this type, so a change needs a new section.
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct EventAlarm {
     /// When the alarm would have ended if its events had arrived at once.
     covers_ms: i64,
@@ -41,6 +42,16 @@ pub(crate) struct EventsFollowed {
     pub(crate) is_update: bool,
     /// When the function must be called again.
     pub(crate) next_ms: Option<i64>,
+}
+
+/// What the vote of an agent means, if events need no vote.
+enum VoteRole {
+    /// Its events are part of a burst.
+    EnoughEvents,
+    /// It has only sent events, and they say nothing about what other agents see.
+    TooFewEvents,
+    /// It has this vote, apart from any events.
+    Ordinary(StoredValue),
 }
 
 /// The checks of all agents that have this id and window.
@@ -99,13 +110,7 @@ impl<S: Scenario> Object<S> {
         let ends = windows
             .filter_map(|window| Some(window.burst?.first_ms.saturating_add(window.length_ms)));
         if let Some(covers_ms) = ends.max() {
-            let update_ms = None;
-            let alarm = self.event_alarm.get_or_insert_with(|| {
-                Box::new(EventAlarm {
-                    covers_ms,
-                    update_ms,
-                })
-            });
+            let alarm = self.event_alarm.get_or_insert_default();
             alarm.covers_ms = alarm.covers_ms.max(covers_ms);
         }
     }
@@ -134,6 +139,9 @@ impl<S: Scenario> Object<S> {
         mutes: &Mutes,
         now_ms: i64,
     ) -> EventsFollowed {
+        if scenario.verdict_of_combined_events().is_some() {
+            self.note_first_event();
+        }
         let mut followed = match scenario
             .vote_of_combined_events()
             .and_then(|alarm| Some([self.normal_vote()?, StoredValue::of(alarm)]))
@@ -151,6 +159,81 @@ impl<S: Scenario> Object<S> {
             followed.next_ms = followed.next_ms.into_iter().chain(alarm.update_ms).min();
         }
         followed
+    }
+
+    /// Checks expire, so the object must remember that it has had events.
+    fn note_first_event(&mut self) {
+        let mut checks = self.checks.iter().flat_map(|checks| checks.iter());
+        if self.event_alarm.is_none() && checks.any(|(_, check)| check.events.is_some()) {
+            self.event_alarm = Some(Box::default());
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn has_had_events(&self) -> bool {
+        self.event_alarm.is_some()
+    }
+
+    /// Decides about an object that has had events, if they [need no vote](Scenario::verdict_of_combined_events). Enough events raise
+    /// the alarm. Otherwise, the other votes decide as usual, and without a quorum the object is normal: a log is silent while all is well.
+    #[cold]
+    pub(super) fn decide_with_events(&self, case: &Case<'_, S>) -> Option<Decision<S::Verdict>> {
+        let scenario = case.judge;
+        let alarm = scenario.verdict_of_combined_events();
+        let alarm = alarm.filter(|_| self.has_had_events())?;
+        let mut tally = S::Tally::empty();
+        for vote in case.votes.iter().filter(|vote| vote.counted) {
+            match self.role_of(&vote, case.checks) {
+                VoteRole::EnoughEvents => return Some(Decision::Verdict(alarm)),
+                VoteRole::TooFewEvents => {}
+                VoteRole::Ordinary(value) => {
+                    if let Some(value) = value.read::<VoteOf<S>>() {
+                        tally.count(value, vote.weight);
+                    }
+                }
+            }
+        }
+        let ordinary = Case {
+            tally: &tally,
+            ..*case
+        };
+        Some(match scenario.decide_case(&ordinary) {
+            Decision::NoQuorum if !self.has_unresolved_vote(case) => Decision::normal(),
+            decision => decision,
+        })
+    }
+
+    fn role_of(&self, vote: &StoredVote<'_>, checks: Option<&Checks>) -> VoteRole {
+        let agent = checks.and_then(|checks| checks.of(vote.agent));
+        let all = agent.into_iter().flat_map(AgentChecks::checks);
+        let mut with_events = all.clone().filter(|check| check.events.is_some());
+        if with_events.clone().next().is_none() {
+            return VoteRole::Ordinary(vote.verdict);
+        }
+        let others = all.filter(|check| check.events.is_none());
+        let leading = others.max_by_key(|check| seriousness::<S>(check));
+        // A vote that is awaited after an outage still reports the trouble of a check that has ended.
+        let is_awaited =
+            self.is_trouble(vote.verdict) && leading.is_none_or(|check| !check.is_trouble);
+        if is_awaited || with_events.any(|check| check.is_trouble) {
+            return VoteRole::EnoughEvents;
+        }
+        leading.map_or(VoteRole::TooFewEvents, |check| {
+            VoteRole::Ordinary(check.vote)
+        })
+    }
+
+    /// Has an agent of the open incident last voted for trouble? Even if that vote has expired, a quiet log does not end the incident.
+    fn has_unresolved_vote(&self, case: &Case<'_, S>) -> bool {
+        let incident = self.incident.as_deref();
+        let Some(open) = incident.filter(|incident| incident.phase != Phase::Calm) else {
+            return false;
+        };
+        case.votes.iter().any(|vote| {
+            self.is_trouble(vote.verdict)
+                && !self.is_held(vote.agent)
+                && open.agents.iter().any(|id| id.as_bytes() == vote.agent)
+        })
     }
 
     /// Counts the events of all checks with the same id and window together, and lets each of these checks vote by the

@@ -329,6 +329,7 @@ impl<S: Scenario> Object<S> {
             has_trouble: !imagined.trouble.is_empty(),
             ..self.case(scenario, now_ms)
         };
-        (scenario.decide_case(&case) != fresh).then_some(present)
+        let with_events = self.decide_with_events(&case);
+        (with_events.unwrap_or_else(|| scenario.decide_case(&case)) != fresh).then_some(present)
     }
 }

@@ -444,6 +444,11 @@ impl<S: Scenario> Object<S> {
 
     #[inline(always)]
     fn fresh_vote(&self, scenario: Judge<'_, S>, now_ms: i64) -> Decision<S::Verdict> {
+        if self.has_had_events()
+            && let Some(decision) = self.decide_with_events(&self.case(scenario, now_ms))
+        {
+            return decision;
+        }
         match scenario.decide_case(&self.case(scenario, now_ms)) {
             Decision::NoQuorum if !scenario.is_normal_without_votes() => Decision::NoQuorum,
             Decision::Verdict(verdict) => Decision::Verdict(verdict),

@@ -21,6 +21,10 @@ fn the_ready_made_rules_keep_their_meaning() {
     let plain = Some("(60000, 2, {}, {})".to_owned());
     assert_eq!(default_meaning(&Rules::default()), plain);
     assert_eq!(default_meaning(&KOfN::default()), plain);
-    assert_eq!(default_meaning(&EdgeRules::default()), plain);
+    let edges_that_vote = EdgeRules {
+        has_quorum: true,
+        ..EdgeRules::default()
+    };
+    assert_eq!(default_meaning(&edges_that_vote), plain);
     assert_eq!(default_meaning(&7), None);
 }

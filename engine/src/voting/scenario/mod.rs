@@ -271,6 +271,13 @@ pub trait Scenario: Sized + Send + Sync + 'static {
         None
     }
 
+    /// The verdict of an object whose [combined events](Self::vote_of_combined_events) reach their threshold, if they need no vote.
+    /// Events then stay out of the tally, and an object that has had events is normal without a quorum.
+    #[doc(hidden)]
+    fn verdict_of_combined_events(&self) -> Option<Self::Verdict> {
+        None
+    }
+
     /// An object is decided again after this time in ms, even without a new report. Return a time if
     /// [`Self::decide_case`] depends on [`Case::now_ms`]. An object without fresh votes is decided again only during an
     /// alarm. By default, only reports, expiries and operators cause a decision.

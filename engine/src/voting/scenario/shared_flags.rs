@@ -1,6 +1,6 @@
 //! The flags of [`majority`](super::majority), as far as the rules of a scenario contain them.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use common::schema::{Verdict as _, VoteValue};
@@ -14,7 +14,6 @@ use super::{Scenario, VoteOf, majority::EdgeRules};
 pub struct SharedFlags {
     /// Flags that the scenario does not define have their defaults.
     rules: EdgeRules,
-    quorum: Option<u32>,
 }
 
 impl SharedFlags {
@@ -40,26 +39,17 @@ impl SharedFlags {
         agents.map(|id| (id.clone(), rules.weight_of(id))).collect()
     }
 
-    /// The value of `--quorum`, if the scenario has that flag.
+    /// The value of `--quorum`, if the scenario has that flag, and it has a value.
     #[must_use]
     pub fn quorum(&self) -> Option<u32> {
-        self.quorum
+        self.rules.has_quorum.then_some(self.rules.vote.quorum)
     }
 }
 
 impl FromArgMatches for SharedFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let mut rules = EdgeRules {
-            count_together: values(matches, "count_together").contains(&true),
-            ..EdgeRules::default()
-        };
-        rules.vote.votes_for = values(matches, "votes_for");
-        rules.vote.rules.weight = values(matches, "weight");
-        if let Some(freshness) = values::<Duration>(matches, "freshness").pop() {
-            rules.vote.rules.freshness = freshness;
-        }
-        let quorum = values(matches, "quorum").pop();
-        Ok(Self { rules, quorum })
+        let rules = EdgeRules::from_arg_matches(matches)?;
+        Ok(Self { rules })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -76,10 +66,4 @@ impl Args for SharedFlags {
     fn augment_args_for_update(command: Command) -> Command {
         command
     }
-}
-
-/// The values of a flag. The result is empty unless the scenario defines a flag with this id and the type `T`.
-fn values<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, id: &str) -> Vec<T> {
-    let values = matches.try_get_many::<T>(id).ok().flatten();
-    values.into_iter().flatten().cloned().collect()
 }

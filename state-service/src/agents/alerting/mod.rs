@@ -52,6 +52,9 @@ pub(super) struct AlertingFacts {
     /// For each agent: the number of alarms that it votes for.
     votes_in_alarms: BTreeMap<String, u64>,
     missed: Option<MissedTrouble>,
+    /// Has a hook recently received a log?
+    #[serde(default)]
+    pub(super) has_logs: bool,
     #[serde(flatten)]
     schedule: WorkSchedule,
 }
@@ -239,6 +242,7 @@ impl AlertingFacts {
         }
         self.add_votes_in_alarms(&other.votes_in_alarms);
         self.add_missed(other.missed);
+        self.has_logs |= other.has_logs;
         self.schedule.merge(other.schedule);
     }
 
@@ -251,7 +255,13 @@ impl AlertingFacts {
         let mut problems = Vec::from_iter(lag(application.behind_ms));
         problems.extend(self.problems.iter().map(|((), problem)| problem.clone()));
         if application.behind_ms.is_some() {
-            problems.extend(voters.judge(&mut roster, application));
+            let usual = application.agents_needed;
+            let with_logs = usual
+                .filter(|_| self.has_logs)
+                .and_then(AgentsNeeded::with_logs);
+            let mut application = application.clone();
+            application.agents_needed = with_logs.as_ref().or(usual);
+            problems.extend(voters.judge(&mut roster, &application));
         }
         problems.extend(self.stale_votes(&silent));
         problems.extend(self.losses_of_agents(&voters, &roster, application));

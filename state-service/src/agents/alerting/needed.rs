@@ -20,6 +20,8 @@ pub(crate) struct AgentsNeeded {
     weights: BTreeMap<String, u32>,
     count: Count,
     without_weights: usize,
+    /// Can the events of one agent raise an alarm, whatever the quorum is?
+    is_one_log_enough: bool,
 }
 
 impl AgentsNeeded {
@@ -27,6 +29,7 @@ impl AgentsNeeded {
     /// least one agent.
     pub(crate) fn by_rules_of<S: Scenario>(scenario: Arc<S>, flags: &SharedFlags) -> Self {
         let quorum = flags.quorum().unwrap_or(0).max(1) as usize;
+        let is_one_log_enough = scenario.verdict_of_combined_events().is_some();
         let count: Count = Box::new(move |weights| {
             let needed = panics::catch(|| agents_for_alarm(&*scenario, weights, now_ms()));
             needed.ok().flatten().unwrap_or(quorum)
@@ -35,7 +38,18 @@ impl AgentsNeeded {
             weights: flags.weights(),
             without_weights: count(&[]),
             count,
+            is_one_log_enough,
         }
+    }
+
+    /// What is needed instead in an application that receives logs; `None` if they make no difference.
+    pub(super) fn with_logs(&self) -> Option<Self> {
+        self.is_one_log_enough.then(|| Self {
+            weights: BTreeMap::new(),
+            count: Box::new(|_| 1),
+            without_weights: 1,
+            is_one_log_enough: true,
+        })
     }
 
     /// The number that is needed if the `present` agents vote first, and then the `missing` ones.

@@ -22,6 +22,7 @@ struct World {
     votes_in_alarms: BTreeMap<String, u64>,
     unknown_senders: Vec<Fault>,
     started: i64,
+    has_logs: bool,
 }
 
 fn agent(id: &str, fields: &serde_json::Value) -> Agent {
@@ -98,6 +99,7 @@ impl World {
             facts.add_heard(&agent(id, &json!({"last_heard_ms": heard_ms})));
         }
         facts.add_votes_in_alarms(&self.votes_in_alarms);
+        facts.has_logs = self.has_logs;
         let flags = Vec::from_iter(self.flags.iter().map(|flag| flag[2..].to_owned()));
         let rules = crate::incidents::rules::RuleFlags::<SiteAttackScenario>::of(&flags).unwrap();
         let scenario = SiteAttackScenario::new(rules.scenario);
@@ -153,6 +155,19 @@ fn a_learned_pace_is_at_most_one_warning() {
         world.status(2);
         world.count(later, 99);
         assert_eq!(world.problems(100), expected, "{at_first}, then {later}");
+    }
+}
+
+#[test]
+fn one_edge_is_enough_unless_edges_vote() {
+    for (flags, expected) in [(vec![], &[][..]), (vec!["--quorum=2"], &[HINT])] {
+        let mut world = World {
+            flags,
+            has_logs: true,
+            ..World::default()
+        };
+        world.count("a", 1);
+        assert_eq!(world.problems(2), expected);
     }
 }
 

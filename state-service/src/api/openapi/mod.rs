@@ -78,7 +78,7 @@ const PARAMETERS: &[(&str, &str)] = &[
     ),
     (
         "requests",
-        "How many requests within a minute make a vote. Without it, requests are not counted.",
+        "How many requests within a minute make a vote. By default, only very busy clients count.",
     ),
     (
         "search",

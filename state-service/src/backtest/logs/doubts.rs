@@ -1,7 +1,5 @@
 //! Finds signs that a log does not mean what it seems to, and says what to do about each.
 
-use std::net::IpAddr;
-
 use super::{
     files::LogFiles,
     levels::{DAY_MS, Peak, median},
@@ -100,13 +98,11 @@ impl Doubts {
         }
     }
 
-    /// The logs have these `sites`.
-    pub(super) fn notes(&self, files: &LogFiles, sites: &[Peak]) -> Vec<String> {
+    pub(super) fn notes(&self, files: &LogFiles) -> Vec<String> {
         let notes = [
             self.about_proxies(),
             self.about_forwarders(),
             self.about_copies(files),
-            about_addresses_as_sites(sites),
             self.about_unavailable(),
             self.about_unauthorised(),
         ];
@@ -153,14 +149,6 @@ impl Doubts {
             self.unauthorised
         ))
     }
-}
-
-fn about_addresses_as_sites(sites: &[Peak]) -> Option<String> {
-    let is_address = |site: &&Peak| site.object_id.parse::<IpAddr>().is_ok();
-    let addresses = sites.iter().filter(is_address).count();
-    (addresses as u64 >= MIN_LINES && 2 * addresses > sites.len()).then(|| format!(
-        "Warning: {addresses} sites are addresses. If the first field of a line is the client, write a mapping with the key `line`"
-    ))
 }
 
 /// Compares the first days of a site, its last days and all of them. A lasting attack becomes the usual level, and so raises no incident.

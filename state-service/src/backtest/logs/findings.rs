@@ -13,6 +13,7 @@ use super::{
     levels::{Levels, Peak, RuleShare},
     lines::{LineCounts, LineGroup, Outcome},
     player::{FoundIncident, Trial},
+    thresholds::requests_at,
 };
 use crate::incidents::rule_set::RuleSet;
 
@@ -87,7 +88,7 @@ impl Findings {
         findings.standouts = levels.whole_log.standouts(findings.incidents());
         let changed_level = |site| about_changed_level(site, findings.incidents());
         findings.changed_level = levels.peaks.iter().find_map(changed_level);
-        let doubts = levels.doubts.notes(files, &levels.peaks);
+        let doubts = levels.doubts.notes(files);
         findings.notes.extend(doubts);
         findings.explain_missing_incident();
         findings.peaks = levels.peaks;
@@ -140,7 +141,7 @@ impl Findings {
     /// Near a large threshold, the exact peak and the incidents can seem to contradict each other.
     fn explain_sampling(&mut self) {
         let is_near = |site: &Peak, trial: &Trial| {
-            let (peak, threshold) = trial.thresholds.requests_at(site)?;
+            let (peak, threshold) = requests_at(site, trial.thresholds.requests.as_ref()?);
             threshold.is_uncertain_for(peak).then_some(threshold)
         };
         let mut trials = self.given_trials().iter().chain(self.main_trial());
@@ -159,7 +160,7 @@ impl Findings {
 
     fn explain_missing_incident(&mut self) {
         self.notes.extend(self.outvoted().map(|site| format!(
-            "{site} has reached a threshold, but has too few votes. If the edges share its traffic, add --count-together."
+            "{site} has reached a threshold, but has too few votes. If the edges share its traffic, leave out --quorum, --votes-for and --weight."
         )));
     }
 

@@ -15,7 +15,7 @@ use super::{
     whole_log::WholeLog,
     windows::{AttackerWindow, RequestWindow},
 };
-use crate::hooks::{LoggedEvent, RequestRule};
+use crate::hooks::LoggedEvent;
 
 pub(super) const MINUTE_MS: i64 = 60_000;
 pub(super) const HOUR_MS: i64 = 3_600_000;
@@ -147,10 +147,6 @@ impl Levels {
     /// An access log has the requests that a firewall has logged, too.
     pub(super) fn is_request(&self, event: &LoggedEvent<'_>) -> bool {
         event.is_of_access_log || !self.has_access_log
-    }
-
-    pub(super) fn counts_for(&self, rule: &RequestRule, event: &LoggedEvent<'_>) -> bool {
-        self.is_request(event) && (!rule.counts_only_pages || event.is_page())
     }
 
     /// A period in which only other sites have lines counts as 0. One without any line may be a gap in the log.

@@ -25,6 +25,7 @@ mod levels;
 mod lines;
 mod player;
 mod reading;
+mod request_filter;
 mod sorted_file;
 mod text;
 mod thresholds;
@@ -93,9 +94,6 @@ pub(super) struct LogArgs {
     /// Like --requests, without served or missing static files; as in the hook's URL, such as 300,shop.example.com:1800; repeatable
     #[arg(long, value_name = "REQUESTS", requires = "files")]
     pages: Vec<PerSite<NonZeroU32>>,
-    /// Are files that name no site different sites? Users who say how their edges count have several logs of one site.
-    #[arg(skip)]
-    pub(super) are_files_sites: bool,
 }
 
 impl LogArgs {
@@ -179,6 +177,9 @@ pub(super) fn replay<S: Scenario>(
     let (mappings, chosen) = args.mappings::<S>()?;
     let files = LogFiles::find(&args.files)?;
     let chosen = chosen.map(|name| mappings.get(&name)).transpose();
+    // Users who say how their edges count have several logs of one site.
+    let scenario = S::new(factory.rules[1].scenario.clone());
+    let are_files_sites = scenario.verdict_of_combined_events().is_some();
     let reader = LogReader {
         mappings: &mappings,
         chosen: chosen.map_err(Error::msg)?,
@@ -187,7 +188,7 @@ pub(super) fn replay<S: Scenario>(
             unnamed_object: Some(UNNAMED_SITE.to_owned()),
             ..HookOptions::default()
         },
-        unnamed_sites: files.sites(args.are_files_sites),
+        unnamed_sites: files.sites(are_files_sites),
         scenario: S::name(),
         canonical: S::canonical,
         time,

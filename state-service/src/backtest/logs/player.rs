@@ -14,13 +14,17 @@ use super::{
     bursts::SiteBursts,
     files::LogFiles,
     levels::Levels,
+    request_filter::RequestFilter,
     thresholds::Thresholds,
     traffic::{self, Traffic},
     votes::{SortedVote, SortedVotes, Wanted},
 };
 use crate::{
     backtest::{ReplayFactory, sources::BlockingLookup},
-    hooks::{CHUNK_ITEMS, Hooks, LoggedVote, REQUEST_WINDOW_MS, RequestRule, Vote, reduce_by_time},
+    hooks::{
+        CHUNK_ITEMS, CountedRequests, Hooks, LoggedVote, REQUEST_WINDOW_MS, RequestRule, Vote,
+        reduce_by_time,
+    },
     objects::report::ReportEncoder,
 };
 
@@ -134,7 +138,8 @@ impl<'p, S: Scenario> Player<'p, S> {
         known: &[FoundIncident],
     ) -> Result<Trial> {
         let levels = self.levels;
-        let rule = thresholds.requests.as_ref();
+        let given = thresholds.requests.as_ref();
+        let rule = thresholds.request_rule(levels);
         let mut bursts = HashMap::default();
         for site in &levels.peaks {
             if thresholds.may_be_reached_by(site, levels) {
@@ -143,7 +148,7 @@ impl<'p, S: Scenario> Player<'p, S> {
         }
         let mut found = self.replay(&mut bursts, &thresholds, known)?;
         found.sort_by(|(a, of_a), (b, of_b)| (of_a.began_ms, a).cmp(&(of_b.began_ms, b)));
-        let traffic = traffic::of_incidents(&found, &bursts, self.votes, levels, rule)?;
+        let traffic = traffic::of_incidents(&found, &bursts, self.votes, levels, rule.as_ref())?;
         for (site, _) in &found {
             bursts.remove(site.as_str());
         }
@@ -156,9 +161,9 @@ impl<'p, S: Scenario> Player<'p, S> {
         });
         Ok(Trial {
             threshold: thresholds.attackers_of("", self.levels),
-            requests: rule.map(|rule| rule.thresholds.others),
-            pages: rule
-                .filter(|rule| rule.counts_only_pages)
+            requests: given.map(|rule| rule.thresholds.others),
+            pages: given
+                .filter(|rule| rule.counted == CountedRequests::Pages)
                 .map(|rule| rule.thresholds.to_string()),
             incidents: incidents.collect(),
             site_without_incident: bursts.into_keys().min().map(str::to_owned),
@@ -182,17 +187,23 @@ impl<'p, S: Scenario> Player<'p, S> {
             offset: 0,
             refused: (0, String::new()),
         };
-        let rule = thresholds.requests.as_ref();
-        let wanted = rule.map_or(Wanted::Attacks, |rule| {
-            Wanted::AttacksAndSample(rule.lowest_threshold())
-        });
+        let rule = thresholds.request_rule(self.levels);
+        let rule = rule.as_ref();
+        let wanted = match rule {
+            None => Wanted::Attacks,
+            Some(rule) if rule.counted == CountedRequests::OfBusyClients => Wanted::All,
+            Some(rule) => Wanted::AttacksAndSample(rule.lowest_threshold()),
+        };
+        let mut requests = RequestFilter::new(rule, self.levels);
         self.votes.for_each(wanted, |vote| {
             let site = vote.logged.site;
             let time = vote.logged.observed_ms..vote.logged.observed_ms + 1;
             let is_known = known.iter().any(|found| found.overlaps(site, &time));
             let bursts = sites.get_mut(site).filter(|_| !is_known);
             bursts.map_or(Ok(()), |bursts| {
-                self.add(&mut run, bursts, vote, thresholds)
+                let rule = requests.rule_for(&vote.logged);
+                let sampled = rule.filter(|rule| rule.threshold_of(site).samples(vote.id));
+                self.add(&mut run, bursts, vote, sampled, thresholds)
             })
         })?;
         self.flush(&mut run)?;
@@ -205,21 +216,17 @@ impl<'p, S: Scenario> Player<'p, S> {
         Ok(found.incidents)
     }
 
+    /// `sampled` is the rule in whose sample of requests the vote is.
     fn add(
         &self,
         run: &mut Run<S>,
         bursts: &mut SiteBursts,
         sorted: &SortedVote<'_>,
+        sampled: Option<&RequestRule>,
         thresholds: &Thresholds,
     ) -> Result<()> {
         let LoggedVote { site, event, .. } = &sorted.logged;
         let is_attack = event.as_ref().is_none_or(|event| event.is_attack);
-        let sampled = thresholds.requests.as_ref().filter(|rule| {
-            let counts = event
-                .as_ref()
-                .is_some_and(|event| self.levels.counts_for(rule, event));
-            counts && rule.threshold_of(site).samples(sorted.id)
-        });
         if !is_attack && sampled.is_none() {
             return Ok(());
         }
@@ -261,7 +268,7 @@ impl<'p, S: Scenario> Player<'p, S> {
         if let Some((rule, event)) = thresholds.requests.as_ref().zip(event.as_ref())
             && self.levels.is_request(event)
         {
-            rule.hold(&mut vote);
+            rule.hold_attack(&mut vote);
         }
         run.batch.extend(is_attack.then_some(vote));
         Ok(())

@@ -10,13 +10,14 @@ use super::{
 };
 use crate::{
     backtest::comparison::MAX_LISTED,
-    hooks::{PerSite, RequestRule, RequestThreshold},
+    hooks::{CountedRequests, PerSite, RequestRule, RequestThreshold},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Thresholds {
     /// `None` for that of each mapping.
     pub(super) attackers: Option<PerSite<u8>>,
+    /// `None` for the default of the hook.
     pub(super) requests: Option<RequestRule>,
 }
 
@@ -29,6 +30,12 @@ impl Thresholds {
             .map_or(highest, |given| given.of(site))
     }
 
+    /// The rule for requests that a hook would apply.
+    pub(super) fn request_rule(&self, levels: &Levels) -> Option<RequestRule> {
+        let by_default = || levels.has_access_log.then(RequestRule::of_busy_clients);
+        self.requests.clone().or_else(by_default)
+    }
+
     /// Most sites never come near a threshold, and need no replay. A sample of half the needed requests is too small in all but one of a
     /// billion windows.
     pub(super) fn may_be_reached_by(&self, site: &Peak, levels: &Levels) -> bool {
@@ -38,20 +45,10 @@ impl Thresholds {
             .as_ref()
             .map_or(lowest, |given| given.of(&site.object_id));
         site.attackers >= attackers.into()
-            || self
-                .requests_at(site)
-                .is_some_and(|(peak, threshold)| 2 * peak > threshold.0.get().into())
-    }
-
-    /// The site's peak of the requests that count, and its threshold.
-    pub(super) fn requests_at(&self, site: &Peak) -> Option<(u64, RequestThreshold)> {
-        let rule = self.requests.as_ref()?;
-        let peak = if rule.counts_only_pages {
-            site.pages
-        } else {
-            site.requests
-        };
-        Some((peak, rule.threshold_of(&site.object_id)))
+            || self.request_rule(levels).is_some_and(|rule| {
+                let (peak, threshold) = requests_at(site, &rule);
+                2 * peak > threshold.0.get().into()
+            })
     }
 
     /// Doubles the thresholds for requests, or else those for attackers.
@@ -88,7 +85,7 @@ impl Thresholds {
             query.append_pair("threshold", &written(attackers, site));
         }
         if let Some(rule) = self.requests.as_ref().filter(|_| counts_requests) {
-            let name = if rule.counts_only_pages {
+            let name = if rule.counted == CountedRequests::Pages {
                 "pages"
             } else {
                 "requests"
@@ -99,6 +96,15 @@ impl Thresholds {
         // A query may have these characters, and people read it.
         query.finish().replace("%2C", ",").replace("%3A", ":")
     }
+}
+
+/// The site's peak of the requests that can count, and its threshold.
+pub(super) fn requests_at(site: &Peak, rule: &RequestRule) -> (u64, RequestThreshold) {
+    let peak = match rule.counted {
+        CountedRequests::All => site.requests,
+        CountedRequests::Pages | CountedRequests::OfBusyClients => site.pages,
+    };
+    (peak, rule.threshold_of(&site.object_id))
 }
 
 /// The value of `object=` in each URL of a source; `None` for the lines that name their site.

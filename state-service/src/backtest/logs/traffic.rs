@@ -14,6 +14,7 @@ use super::{
     bursts::SiteBursts,
     counters::{Counted, Distinct, Frequent},
     levels::Levels,
+    request_filter::RequestFilter,
     votes::{SortedVote, SortedVotes, Wanted},
     windows::RequestWindow,
 };
@@ -195,6 +196,7 @@ pub(super) fn of_incidents(
         let index = ended.index;
         all[index] = ended.into_traffic();
     };
+    let mut requests = RequestFilter::new(rule, levels);
     votes.for_each(rule.map_or(Wanted::Attacks, |_| Wanted::All), |vote| {
         let Some((event, of_site)) = vote.new_event().zip(watched.get_mut(vote.logged.site)) else {
             return Ok(());
@@ -203,7 +205,7 @@ pub(super) fn of_incidents(
         while let Some(ended) = of_site.pop_front_if(|first| first.time.end <= at_ms) {
             finish(ended);
         }
-        let is_request = rule.is_some_and(|rule| levels.counts_for(rule, event));
+        let is_request = requests.rule_for(&vote.logged).is_some();
         for one in of_site.iter_mut().take_while(|one| one.time.start <= at_ms) {
             one.add(vote, event, is_request);
         }

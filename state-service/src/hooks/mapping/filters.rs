@@ -1,6 +1,6 @@
-//! The filters that expressions have for the logs of firewalls.
+//! The filters that expressions have for logs.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, net::IpAddr};
 
 use minijinja::{Value, value::ValueKind};
 
@@ -66,18 +66,55 @@ fn values_named<'a>(all: &'a Value, name: &'a str) -> impl Iterator<Item = Value
 }
 
 /// The addresses that proxies have put into these headers, with commas between them. A client can send such a header itself, so
-/// the order is kept: only the last addresses can be trusted.
+/// the order is kept: only the last addresses can be trusted. `X-Real-IP` comes from a nearer proxy than Cloudflare's header does.
 pub(crate) fn forwarded_for(headers: &Value) -> Value {
-    let of_header = |name: &str| {
-        let values = values_named(headers, name).flat_map(|value| match value.kind() {
-            ValueKind::Seq => elements(&value).collect(),
-            _ => vec![value],
-        });
-        let addresses = Vec::from_iter(values.map(|value| text(&value).to_owned()));
-        (!addresses.is_empty()).then(|| Value::from(addresses.join(",")))
+    let mut values = header_values(headers, "x-forwarded-for");
+    if values.is_empty() {
+        values = header_values(headers, "cf-connecting-ip");
+        values.extend(header_values(headers, "x-real-ip"));
+    }
+    if values.is_empty() {
+        return Value::UNDEFINED;
+    }
+    Vec::from_iter(values.iter().map(text)).join(",").into()
+}
+
+/// All values of a header, in the order of the log, however its name is spelt.
+fn header_values(headers: &Value, name: &str) -> Vec<Value> {
+    let found = match headers.downcast_object_ref::<Node>() {
+        Some(object) => {
+            let fields = object.get().fields();
+            let named = fields.filter(|(key, _)| key.eq_ignore_ascii_case(name));
+            named.map(|(_, value)| value.to_variable()).collect()
+        }
+        None => Vec::from_iter(values_named(headers, name)),
     };
-    let names = ["x-forwarded-for", "cf-connecting-ip", "x-real-ip"];
-    names.into_iter().find_map(of_header).unwrap_or_default()
+    let values = found.into_iter().flat_map(|value| match value.kind() {
+        ValueKind::Seq => elements(&value).collect(),
+        _ => vec![value],
+    });
+    values.collect()
+}
+
+/// The client in a line that Fluent Bit or Vector has parsed as Apache's. They call it `host`, which elsewhere is a header that the
+/// client chooses, so the other fields must be theirs too.
+pub(crate) fn parsed_apache_client(line: &Value) -> Value {
+    let has = |name| !field(line, name).is_undefined();
+    let host = field(line, "host");
+    if text(&host).parse::<IpAddr>().is_err() || has("remote") || has("remote_addr") {
+        return Value::UNDEFINED;
+    }
+    let is_of_fluent_bit = has("code") && has("size") && !has("message");
+    // Vector's message is the request, which a connection that has timed out does not have.
+    let has_request = has("message") && !text(&field(line, "message")).starts_with(text(&host));
+    let has_timed_out = field(line, "status") == Value::from(408) && !has("path");
+    let is_of_vector =
+        has("timestamp") && field(line, "status").is_number() && (has_request || has_timed_out);
+    if is_of_fluent_bit || is_of_vector {
+        host
+    } else {
+        Value::UNDEFINED
+    }
 }
 
 /// A rule that has matched, according to ModSecurity or Coraza.

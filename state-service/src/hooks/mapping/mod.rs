@@ -44,6 +44,10 @@ impl Mapping {
     pub(crate) fn is_of_access_log(&self) -> bool {
         matches!(&self.kind, Kind::Events(rule) if rule.has_ordinary_requests())
     }
+
+    pub(super) fn tells_clients_apart(&self) -> bool {
+        matches!(&self.kind, Kind::Events(rule) if rule.distinct.is_some())
+    }
 }
 
 /// How to tell the items of a mapping from other things.

@@ -34,6 +34,7 @@ static LANGUAGE: LazyLock<Environment<'static>> = LazyLock::new(|| {
     });
     language.add_filter("lookup", filters::lookup);
     language.add_filter("forwarded_for", filters::forwarded_for);
+    language.add_filter("parsed_apache_client", filters::parsed_apache_client);
     language.add_filter("attack_rule", filters::attack_rule);
     language.add_filter("names_rule", filters::names_rule);
     language.add_filter("aws_rule", providers::aws_rule);

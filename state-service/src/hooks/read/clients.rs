@@ -5,7 +5,7 @@ use std::{
     ops::RangeInclusive,
 };
 
-use common::schema::events::EventDetails;
+use common::{http::proxies, schema::events::EventDetails};
 use ipnet::IpNet;
 
 use super::texts::check_id;
@@ -13,10 +13,6 @@ use crate::hooks::mapping::{EventRule, selectors::BodyItem};
 
 const PRIVATE: &str =
     "127.0.0.0/8 10.0.0.0/8 172.16.0.0/12 192.168.0.0/16 100.64.0.0/10 ::1/128 fc00::/7 fe80::/10";
-const CLOUDFLARE: &str = "103.21.244.0/22 103.22.200.0/22 103.31.4.0/22 104.16.0.0/13 104.24.0.0/14 108.162.192.0/18 131.0.72.0/22 \
-    141.101.64.0/18 162.158.0.0/15 172.64.0.0/13 173.245.48.0/20 188.114.96.0/20 190.93.240.0/20 197.234.240.0/22 198.41.128.0/17 \
-    2400:cb00::/32 2405:8100::/32 2405:b500::/32 2606:4700::/32 2803:f800::/32 2a06:98c0::/29 2c0f:f248::/32";
-const GOOGLE_BALANCERS: &str = "35.191.0.0/16 130.211.0.0/22";
 
 /// The one attacker that all proxies are, if they do not say for whom they ask.
 const ALL_PROXIES: &str = "proxies";
@@ -26,10 +22,8 @@ const ALL_PROXIES: &str = "proxies";
 struct Networks(Vec<RangeInclusive<IpAddr>>);
 
 impl Networks {
-    fn of(known: &[&str], trusted: &[IpNet]) -> Self {
-        let known = known.iter().flat_map(|list| list.split(' '));
-        let known = known.map(|text| text.parse().expect("a network"));
-        let merged = IpNet::aggregate(&known.chain(trusted.iter().copied()).collect());
+    fn of(networks: impl Iterator<Item = IpNet>) -> Self {
+        let merged = IpNet::aggregate(&networks.collect());
         let range_of = |network: &IpNet| network.network()..=network.broadcast();
         let mut ranges: Vec<_> = merged.iter().map(range_of).collect();
         ranges.sort_by_key(|range| *range.start());
@@ -59,10 +53,13 @@ impl Default for Proxies {
 impl Proxies {
     /// Adds the `trusted` networks to those that we know.
     pub(crate) fn with(trusted: &[IpNet]) -> Self {
+        let private = PRIVATE
+            .split(' ')
+            .map(|text| text.parse().expect("a network"));
         Self {
-            all: Networks::of(&[PRIVATE, CLOUDFLARE, GOOGLE_BALANCERS], trusted),
-            cloudflare: Networks::of(&[CLOUDFLARE], &[]),
-            google: Networks::of(&[GOOGLE_BALANCERS], &[]),
+            all: Networks::of(private.chain(proxies::all()).chain(trusted.iter().copied())),
+            cloudflare: Networks::of(proxies::cloudflare()),
+            google: Networks::of(proxies::google_balancers()),
         }
     }
 
@@ -126,7 +123,8 @@ pub(super) fn read(
         .as_ref()
         .and_then(|places| places.text(item).ok()?);
     let list = list.unwrap_or_default();
-    let sender = proxies.sender(&text, &list);
+    let is_local = rule.forwarded.is_some() && is_local_socket(&text);
+    let sender = proxies.sender(if is_local { "127.0.0.1" } else { &text }, &list);
     // A server writes `-` if it does not know the client.
     details.is_proxy = sender.map_or(text == "-", |sender| proxies.all.contains(sender));
     details.key = Some(match sender {
@@ -140,6 +138,11 @@ pub(super) fn read(
     };
     details.forwards = !details.is_proxy && sender.is_some_and(is_forwarding);
     Ok(())
+}
+
+/// Is this how a server names a peer on its own machine, if not by an address? nginx, HAProxy and Go each have their word for a Unix socket.
+fn is_local_socket(peer: &str) -> bool {
+    matches!(peer, "localhost" | "unix" | "@") || peer.starts_with("unix:")
 }
 
 /// One home line usually has a whole /56 of IPv6, and must not pass for many attackers.
@@ -206,7 +209,7 @@ fn a_client_has_one_key_however_it_is_spelt() {
 
 #[test]
 fn the_addresses_of_the_listed_networks_are_proxies_and_their_neighbours_are_not() {
-    let networks: Vec<IpNet> = CLOUDFLARE.split(' ').flat_map(str::parse).collect();
+    let networks: Vec<IpNet> = proxies::cloudflare().collect();
     let ends = networks
         .iter()
         .flat_map(|network| [network.network(), network.broadcast()]);

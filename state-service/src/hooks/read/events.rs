@@ -7,12 +7,12 @@ use super::{
     Reading, clients,
     request::EventTiming,
     sites,
-    texts::{one_short_line, path_of},
+    texts::{MAX_TEXT_BYTES, one_short_line, path_of, shortened},
     vote::{Event, NoVote, Vote},
     warning::{USUAL_DELAY_MS, WarningCause},
 };
 use crate::{
-    hooks::mapping::{EventRule, selectors::BodyItem},
+    hooks::mapping::{EventRule, selectors::BodyItem, terms::RankedVerdict},
     objects::fields::Fields,
 };
 
@@ -30,9 +30,27 @@ struct Outcome {
 
 pub(super) fn read(reading: &mut Reading<'_>, rule: &EventRule) -> Result<Vote, NoVote> {
     let outcome = outcome(rule, reading.item)?;
-    if !outcome.is_attack && !reading.request.counts_requests() {
+    sites::check_first_field(reading);
+    if outcome.is_attack || reading.request.counts_requests() {
+        return vote(reading, rule, outcome);
+    }
+    if !counts_busy_clients(reading) {
         return Err(NoVote::Harmless);
     }
+    // The URL has not asked for this request to be counted, so a mistake in it is no lost report.
+    vote(reading, rule, outcome).map_err(|why| match why {
+        NoVote::Refused(why) => NoVote::Unclear(shortened(&why, MAX_TEXT_BYTES).to_owned()),
+        other => other,
+    })
+}
+
+/// A flood is an alarm, so a mapping that bans has none.
+fn counts_busy_clients(reading: &Reading<'_>) -> bool {
+    reading.request.counts_busy_clients(reading.mapping)
+        && reading.verdict().is_ok_and(RankedVerdict::is_alarm)
+}
+
+fn vote(reading: &mut Reading<'_>, rule: &EventRule, outcome: Outcome) -> Result<Vote, NoVote> {
     let verdict = reading.verdict()?;
     let slot = reading.slot(&sites::of_event(reading)?, reading.check()?.as_deref())?;
     let mut vote = Vote {
@@ -142,6 +160,7 @@ fn event(
         is_attack: outcome.is_attack,
         has_unique_id: id.is_some(),
         is_of_access_log: rule.has_ordinary_requests(),
+        is_of_busy_client: false,
         details,
     })
 }
@@ -177,7 +196,8 @@ fn unless_ignored(
     let Some(matched) = event.details.rule.take_if(is_ignored) else {
         return Ok(event);
     };
-    if !(rule.has_ordinary_requests() && reading.request.counts_requests()) {
+    let counts_requests = reading.request.counts_requests() || counts_busy_clients(reading);
+    if !(rule.has_ordinary_requests() && counts_requests) {
         return Err(NoVote::Ignored(matched));
     }
     event.is_attack = false;

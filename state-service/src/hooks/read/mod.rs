@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use self::{
     expiry::AlertMemory,
     request::{HookRequest, LogSettings},
+    senders::SenderMemory,
     texts::{MAX_TEXT_BYTES, check_id, convert, shortened, without_logins},
     vote::{NoVote, Slot, Vote},
     warning::WarningCause,
@@ -17,9 +18,11 @@ use super::mapping::{
 use crate::objects::fields::Fields;
 
 mod alerts;
+pub(super) mod busy_clients;
 pub(super) mod clients;
 mod events;
 pub(super) mod expiry;
+pub(super) mod pages;
 pub(super) mod per_site;
 pub(super) mod request;
 pub(super) mod senders;
@@ -33,6 +36,7 @@ pub(super) struct Reading<'r> {
     pub(super) terms: &'r ScenarioTerms,
     pub(super) settings: &'r LogSettings,
     pub(super) alerts: &'r AlertMemory,
+    pub(super) senders: &'r SenderMemory,
     pub(super) request: &'r HookRequest<'r>,
     pub(super) mapping: &'r Mapping,
     pub(super) item: &'r BodyItem<'r>,

@@ -7,7 +7,10 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{clients::Proxies, per_site::PerSite};
-use crate::{hooks::mapping::selectors::ItemContext, objects::login::Login};
+use crate::{
+    hooks::mapping::{Mapping, selectors::ItemContext},
+    objects::login::Login,
+};
 
 /// What a request says about all items of its body.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
@@ -20,7 +23,7 @@ pub(crate) struct HookOptions {
     /// The number of events that make a vote, instead of what the mapping says.
     #[schemars(with = "Option<String>")]
     pub(crate) threshold: Option<PerSite<u8>>,
-    /// The number of requests within a minute that make a vote. Without it, requests are not counted.
+    /// The number of requests within a minute that make a vote. By default, only very busy clients count.
     pub(crate) requests: Option<NonZeroU32>,
     /// Like `requests`, but served or missing static files do not count.
     #[schemars(with = "Option<String>")]
@@ -68,7 +71,15 @@ impl<'r> HookRequest<'r> {
         }
     }
 
-    /// Do requests count that are no attacks? A backtest always counts them, so that it can suggest a threshold.
+    /// Does the default for requests apply? Its events need a window.
+    pub(crate) fn counts_busy_clients(&self, mapping: &Mapping) -> bool {
+        !self.counts_requests()
+            && self.timing == EventTiming::Live
+            && mapping.is_of_access_log()
+            && mapping.tells_clients_apart()
+    }
+
+    /// Do the requests of all clients count, even if they are no attacks? A backtest always counts them, so that it can suggest a threshold.
     pub(super) fn counts_requests(&self) -> bool {
         self.given.requests.is_some()
             || self.given.pages.is_some()

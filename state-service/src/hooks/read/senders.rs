@@ -1,9 +1,12 @@
 //! Who has sent an item, and what its latest items say about its set-up.
 
+use std::{collections::BTreeSet, net::IpAddr};
+
 use common::process::recent::RecentNames;
 use parking_lot::Mutex;
 
 use super::{
+    busy_clients::{BusyClients, SenderLoad},
     events::is_long_connection,
     request::HookRequest,
     texts::{MAX_TEXT_BYTES, shortened, without_logins},
@@ -17,6 +20,8 @@ const ATTACKS_IN_A_ROW: u8 = 10;
 const DELAYS_IN_A_ROW: u8 = 20;
 const OTHER_SITES_IN_A_ROW: u8 = 50;
 const MESSAGES_IN_A_ROW: u8 = 200;
+/// A server has fewer addresses than this. They are counted for each hour.
+const MANY_SITE_ADDRESSES: usize = 10;
 
 /// The agent of an item whose body names `sender`. A login that may not report as that sender votes under its own name.
 pub(crate) fn agent_of(
@@ -56,6 +61,8 @@ pub(crate) struct SenderMemory {
     servers: Mutex<RecentNames<String>>,
     /// For each agent that has sent a log.
     logs: Mutex<RecentNames<LogDoubts>>,
+    /// For each site whose hook has no threshold for requests.
+    busy_clients: Mutex<RecentNames<BusyClients>>,
 }
 
 impl SenderMemory {
@@ -88,6 +95,35 @@ impl SenderMemory {
         let mut logs = self.logs.lock();
         logs.entry(agent, arrived_ms)?.note(line, arrived_ms)
     }
+
+    /// Notes that a line of the agent's log has an address in the place of the site.
+    pub(super) fn note_site_address(
+        &self,
+        agent: &str,
+        address: IpAddr,
+        arrived_ms: i64,
+    ) -> Option<WarningCause> {
+        let mut logs = self.logs.lock();
+        logs.entry(agent, arrived_ms)?
+            .note_site_address(address, arrived_ms)
+    }
+
+    /// Counts a request, and marks it if its client is busy. Warns if a busy proxy hides who is.
+    pub(crate) fn mark_if_busy(&self, vote: &mut Vote, arrived_ms: i64) -> Option<WarningCause> {
+        let request = vote.page_request()?;
+        let load = self
+            .busy_clients
+            .lock()
+            .entry(vote.object(), arrived_ms)?
+            .add(request);
+        let event = vote.event.as_mut()?;
+        event.is_of_busy_client = load == SenderLoad::BusyClient;
+        match load {
+            SenderLoad::BusyProxy if event.details.is_proxy => Some(WarningCause::OnlyProxies),
+            SenderLoad::BusyProxy => event.details.key.clone().map(WarningCause::Forwarding),
+            SenderLoad::Ordinary | SenderLoad::BusyClient => None,
+        }
+    }
 }
 
 /// Counts the lines in a row that have some property.
@@ -118,6 +154,9 @@ struct LogDoubts {
     /// It counts only until the first event about one of our sites.
     other_sites: Streak,
     has_our_site: bool,
+    /// The addresses that lines have had in the place of the site, during this hour since 1970.
+    site_addresses: BTreeSet<IpAddr>,
+    hour: i64,
 }
 
 impl LogDoubts {
@@ -141,6 +180,18 @@ impl LogDoubts {
             }
             Err(_) => None,
         }
+    }
+
+    fn note_site_address(&mut self, address: IpAddr, arrived_ms: i64) -> Option<WarningCause> {
+        let hour = arrived_ms.div_euclid(3_600_000);
+        if std::mem::replace(&mut self.hour, hour) != hour {
+            self.site_addresses.clear();
+        }
+        if self.site_addresses.len() == MANY_SITE_ADDRESSES {
+            return Some(WarningCause::AddressesAsSites);
+        }
+        self.site_addresses.insert(address);
+        None
     }
 
     fn note_attack(&mut self, event: &Event) -> Option<WarningCause> {

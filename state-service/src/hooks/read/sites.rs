@@ -1,5 +1,7 @@
 //! Finds the object of an item, and tells our sites from others.
 
+use std::net::IpAddr;
+
 use common::schema::pattern::host_of;
 
 use super::{
@@ -7,6 +9,7 @@ use super::{
     texts::{MAX_TEXT_BYTES, shortened},
     vote::NoVote,
 };
+use crate::hooks::mapping::ItemShape;
 
 /// The longest name in DNS, with a port.
 const MAX_HOST_BYTES: usize = 260;
@@ -33,6 +36,23 @@ pub(super) fn of_event(reading: &Reading<'_>) -> Result<String, NoVote> {
             Some(site) => if_ours(reading, site.into_owned()),
             None => by_host(reading),
         },
+    }
+}
+
+/// A line of text that begins with two addresses may have the site and the client, or the client and a load balancer. Only the other
+/// lines can tell, so this warns if the supposed site keeps changing.
+pub(super) fn check_first_field(reading: &mut Reading<'_>) {
+    let mapping = reading.mapping;
+    if matches!(mapping.format.shape, ItemShape::Line(_))
+        && let Ok(Some(host)) = mapping.slot.host.text(reading.item)
+        && let Ok(address) = host.parse::<IpAddr>()
+        && let Ok(agent) = reading.agent
+        && let Some(cause) =
+            reading
+                .senders
+                .note_site_address(agent, address, reading.request.arrived_ms)
+    {
+        (reading.warn)(cause);
     }
 }
 

@@ -3,6 +3,7 @@
 use common::schema::events::{EventDetails, EventSummary};
 use serde_json::Value;
 
+use super::{busy_clients::PageRequest, pages::is_page};
 use crate::{
     hooks::mapping::terms::{RankedVerdict, ScenarioTerms},
     objects::fields::Fields,
@@ -50,6 +51,17 @@ impl Vote {
 
     pub(crate) fn details(&self) -> Option<&EventDetails> {
         Some(&self.event.as_ref()?.details)
+    }
+
+    /// The request, if it can make its client busy.
+    pub(crate) fn page_request(&self) -> Option<PageRequest<'_>> {
+        let event = self.event.as_ref();
+        let event = event.filter(|event| event.has_window && event.is_page())?;
+        Some(PageRequest {
+            client: event.details.key.as_deref()?,
+            may_be_proxy: event.details.is_proxy || event.details.forwards,
+            at_ms: self.observed_ms,
+        })
     }
 
     /// Lets the report carry a summary, if it has a window.
@@ -124,5 +136,14 @@ pub(crate) struct Event {
     pub(crate) has_unique_id: bool,
     /// Does its log have ordinary requests, too?
     pub(crate) is_of_access_log: bool,
+    /// Does it count towards the default threshold for requests?
+    pub(crate) is_of_busy_client: bool,
     pub(crate) details: EventDetails,
+}
+
+impl Event {
+    pub(crate) fn is_page(&self) -> bool {
+        let details = &self.details;
+        is_page(details.path.as_deref(), details.status, self.is_attack)
+    }
 }

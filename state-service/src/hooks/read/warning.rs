@@ -24,10 +24,12 @@ pub(crate) enum WarningCause {
     Late(String, i64),
     /// An event counts, although it has arrived after this many ms.
     Delayed(i64),
-    /// The latest attackers all have the addresses of proxies.
+    /// The latest attackers, or the busiest clients, have the addresses of proxies.
     OnlyProxies,
-    /// The latest attackers, such as this one, all say that they ask for other clients.
+    /// The latest attackers or the busiest clients, such as this one, say that they ask for others.
     Forwarding(String),
+    /// Many different addresses stand in the place of the site.
+    AddressesAsSites,
     /// The latest lines are all messages of the server.
     OnlyMessages,
     /// A line lacks the evidence that it is harmless, for this reason.
@@ -59,11 +61,15 @@ impl fmt::Display for MonitorWarning {
             Cause::Late(object, ms) => too_late(agent, object, *ms),
             Cause::Delayed(ms) => delayed(agent, *ms),
             Cause::OnlyProxies => format!(
-                "the attackers of {agent:?} look like proxies, so they cannot be counted: let the edge log the client's address"
+                "the clients of {agent:?} look like proxies, so they cannot be counted: let the edge log the client's address"
             ),
             Cause::Forwarding(client) => format!(
-                "the attackers of {agent:?}, such as {client}, forward for other clients: if they are your proxies, name them in \
+                "the clients of {agent:?}, such as {client}, forward for other clients: if they are your proxies, name them in \
                  --trusted-proxy"
+            ),
+            Cause::AddressesAsSites => format!(
+                "in the lines of {agent:?}, many sites are addresses: if the first field is the client, and not the site, write a \
+                 mapping with the key `line`"
             ),
             Cause::OnlyMessages => format!(
                 "{agent:?} sends only messages of its server, and no requests: let it follow the access log"

@@ -13,7 +13,6 @@ use super::{
 
 mod alerts;
 pub(super) mod events;
-pub(super) mod pages;
 pub(super) mod requests;
 
 /// The items of a webhook are reduced and written in chunks of this many, so that their number needs no limit.
@@ -48,7 +47,7 @@ impl<'r> Reducer<'r> {
         on_reduced: &'r mut dyn FnMut(Reduced),
     ) -> Self {
         let reduction = match mapping.kind {
-            Kind::Events(_) => Reduction::Events(RequestRule::given_in(request.given)),
+            Kind::Events(_) => Reduction::Events(RequestRule::of_hook(mapping, request)),
             Kind::Alerts(AlertRule { time: None, .. }) => {
                 Reduction::MostSerious(MostSerious::default())
             }

@@ -13,17 +13,22 @@ use common::schema::{
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Reduced, events::keep_newest, pages::is_page};
-use crate::hooks::read::{
-    per_site::PerSite,
-    request::HookOptions,
-    vote::{Event, Slot, Vote},
+use super::{Reduced, events::keep_newest};
+use crate::hooks::{
+    mapping::Mapping,
+    read::{
+        per_site::PerSite,
+        request::HookRequest,
+        vote::{Event, Slot, Vote},
+    },
 };
 
 /// Requests are counted within this time, in ms.
 pub(crate) const REQUEST_WINDOW_MS: i64 = 60_000;
-/// With `pages=`, an incident lasts until floods and attacks have paused for this time, in ms. A crowd near a threshold crosses it
-/// again and again, and would otherwise be many incidents. With a whole hour, each short flood would cause the notifier's reminder.
+/// By default, this many pages of busy clients within a minute make a vote. The usual scanners stay below it.
+const BUSY_THRESHOLD: NonZeroU32 = NonZeroU32::new(1_000).expect("it is not 0");
+/// A flood of pages lasts until it has paused for this time, in ms. A crowd near a threshold crosses it again and again, and would
+/// otherwise be many incidents. With a whole hour, each short flood would cause the notifier's reminder.
 const HOLD_MS: i64 = 50 * 60_000;
 /// What the subject of a mail calls the trouble.
 const FLOOD: &str = "flood of requests";
@@ -71,31 +76,55 @@ impl RequestThreshold {
     }
 }
 
+/// The requests that count towards a threshold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CountedRequests {
+    /// `requests=`
+    All,
+    /// `pages=`
+    Pages,
+    /// The default: the pages of [busy clients](crate::hooks::BusyClients).
+    OfBusyClients,
+}
+
 /// Which requests count, and how many of them make a vote at each site.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RequestRule {
     pub(crate) thresholds: PerSite<NonZeroU32>,
-    pub(crate) counts_only_pages: bool,
+    pub(crate) counted: CountedRequests,
 }
 
 impl RequestRule {
     pub(crate) fn of_requests(threshold: NonZeroU32) -> Self {
         Self {
             thresholds: PerSite::all(threshold),
-            counts_only_pages: false,
+            counted: CountedRequests::All,
         }
     }
 
     pub(crate) fn of_pages(thresholds: PerSite<NonZeroU32>) -> Self {
         Self {
             thresholds,
-            counts_only_pages: true,
+            counted: CountedRequests::Pages,
         }
     }
 
-    pub(crate) fn given_in(options: &HookOptions) -> Option<Self> {
-        let of_pages = options.pages.clone().map(Self::of_pages);
-        of_pages.or(options.requests.map(Self::of_requests))
+    pub(crate) fn of_busy_clients() -> Self {
+        Self {
+            thresholds: PerSite::all(BUSY_THRESHOLD),
+            counted: CountedRequests::OfBusyClients,
+        }
+    }
+
+    /// The rule in the URL, or else the default for this kind of log.
+    pub(crate) fn of_hook(mapping: &Mapping, request: &HookRequest<'_>) -> Option<Self> {
+        let of_pages = request.given.pages.clone().map(Self::of_pages);
+        let given = of_pages.or(request.given.requests.map(Self::of_requests));
+        given.or_else(|| {
+            request
+                .counts_busy_clients(mapping)
+                .then(Self::of_busy_clients)
+        })
     }
 
     pub(crate) fn threshold_of(&self, site: &str) -> RequestThreshold {
@@ -109,11 +138,21 @@ impl RequestRule {
 
     /// The shortest time for which a vote lasts, in ms.
     pub(crate) fn hold_ms(&self) -> i64 {
-        if self.counts_only_pages { HOLD_MS } else { 0 }
+        match self.counted {
+            CountedRequests::All => 0,
+            CountedRequests::Pages | CountedRequests::OfBusyClients => HOLD_MS,
+        }
+    }
+
+    /// With `pages=`, attacks are held like floods, so that both are one incident.
+    pub(crate) fn hold_attack(&self, attack: &mut Vote) {
+        if self.counted == CountedRequests::Pages {
+            self.hold(attack);
+        }
     }
 
     /// Lets an event be valid for the hold time. Without a window, a longer validity would lower the threshold.
-    pub(crate) fn hold(&self, vote: &mut Vote) {
+    fn hold(&self, vote: &mut Vote) {
         if let Some(event) = vote.event.as_ref().filter(|event| event.has_window) {
             let longer_ms = self.hold_ms().saturating_sub(event.within_ms).max(0);
             vote.valid_until_ms = vote.valid_until_ms.map(|ms| ms.saturating_add(longer_ms));
@@ -121,8 +160,11 @@ impl RequestRule {
     }
 
     fn counts(&self, event: &Event) -> bool {
-        let details = &event.details;
-        !self.counts_only_pages || is_page(details.path.as_deref(), details.status, event.is_attack)
+        match self.counted {
+            CountedRequests::All => true,
+            CountedRequests::Pages => event.is_page(),
+            CountedRequests::OfBusyClients => event.is_of_busy_client,
+        }
     }
 
     /// The vote that a sampled request makes in the check for requests; `None` if `vote` is no event.
@@ -157,7 +199,7 @@ impl RequestRule {
         let sample = self.sample(chunk.iter().flatten().flatten());
         for place in chunk.iter_mut().flatten() {
             place.take_if(|vote| vote.event.as_ref().is_some_and(|event| !event.is_attack));
-            place.iter_mut().for_each(|attack| self.hold(attack));
+            place.iter_mut().for_each(|attack| self.hold_attack(attack));
         }
         sample
     }

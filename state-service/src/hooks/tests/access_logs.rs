@@ -13,7 +13,7 @@ const TIME: &str = "[31/Jan/2026:13:00:00 +0100]";
 fn an_access_log_that_cannot_count_says_why() {
     let line = |status| format!(r#"192.0.2.7 - - {TIME} "GET / HTTP/1.1" {status} 0"#);
     for (tool, line, expected) in [
-        ("access-log", line(200), "Harmless"),
+        ("access-log", line(200), "Unclear(\"the log names no site"),
         ("access-log", line(403), "names no site"),
         ("access-log", format!("_ {}", line(403)), "OtherSite"),
         (
@@ -91,6 +91,30 @@ fn unknown_proxies_cause_a_warning_until_they_are_trusted() {
     assert_eq!(Vec::from_iter(attacks), ["shop 0 203.0.113.9 / status 403"]);
     assert_eq!(warnings, "");
     assert!(parse_proxy("0.0.0.0/0").is_err() && parse_proxy("example.com").is_err());
+}
+
+#[test]
+fn a_balancer_whose_clients_count_as_one_causes_a_warning() {
+    // How a line begins and ends, with X for the client, and a part of the warning.
+    for (start, end, expected) in [
+        ("10.0.0.1", "", "look like proxies"),
+        ("unix:", "", "look like proxies"),
+        ("192.0.2.1", r#" "-" "-" "X""#, "--trusted-proxy"),
+        ("X 192.0.2.1", "", "many sites are addresses"),
+        ("192.0.2.1 X", "", ""),
+    ] {
+        let line = |client| {
+            let line = format!("{start} - - {TIME} \"GET / HTTP/1.1\" 200 0{end}\n");
+            line.replace('X', &format!("203.0.113.{client}"))
+        };
+        let body = String::from_iter((0..250).map(line));
+        let mut found = read(&ours(), "access-log", &json!({"object": "shop"}), &body);
+        let warnings = found.split_off(250).concat();
+        assert!(
+            warnings.contains(expected) && warnings.is_empty() == expected.is_empty(),
+            "{start}: {warnings}"
+        );
+    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! From the lines of a log to the states of a site, with `--count-together`. Times are in seconds from [`NOW_MS`].
+//! From the lines of a log to the states of a site, without any flag. Times are in seconds from [`NOW_MS`].
 
 use common::schema::{CheckCodec, MuteAgent, ObjectState};
 use engine::{
@@ -20,8 +20,7 @@ struct Site {
 
 impl Site {
     fn new(more_keys: &str) -> Self {
-        let mut rules = EdgeRules::default();
-        rules.count_together = true;
+        let rules = EdgeRules::default();
         let all = Hooks::read::<SiteAttackVerdict>(&[], SITE_ATTACK_REPORT).unwrap();
         Self {
             driver: TestDriver::new(SiteAttackScenario::new(rules), NOW_MS),
@@ -402,7 +401,7 @@ fn a_flood_is_described_by_all_its_requests_although_most_batches_send_nothing()
 }
 
 #[test]
-fn one_scanner_raises_an_alarm_only_with_a_threshold_for_requests() {
+fn a_short_scan_raises_an_alarm_only_with_a_threshold_for_requests() {
     for (requests, incidents) in [(json!(null), 0), (json!(300), 1)] {
         let mut site = Site::new("");
         let query = json!({"agent": "edge", "object": "shop", "requests": requests});
@@ -492,4 +491,61 @@ fn served_pictures_are_no_flood_and_a_site_has_its_own_level() {
     assert_eq!(incidents_of_a_crowd("100", 240, "/logo.png"), 0);
     assert_eq!(incidents_of_a_crowd("100,shop:900", 240, "/"), 0);
     assert_eq!(incidents_of_a_crowd("900,shop:100", 240, "/"), 1);
+}
+
+/// The site, after two edges have each sent the `lines` of each second for two minutes, to a hook without thresholds.
+fn site_after(lines: impl Fn(i64) -> String) -> Site {
+    let mut site = Site::new("");
+    for second in 0..120 {
+        for edge in ["edge-1", "edge-2"] {
+            let query = json!({"agent": edge, "object": "shop"});
+            site.post(second, Some("access-log"), &query, &lines(second));
+        }
+    }
+    site
+}
+
+/// The lines of 30 visitors who each come only once.
+fn visitors(second: i64) -> String {
+    let line = |visitor| {
+        access_line(second, visitor, 200).replace("192.0.2.", &format!("198.18.{second}."))
+    };
+    String::from_iter((0..30).map(line))
+}
+
+#[test]
+fn by_default_a_few_busy_clients_are_a_flood_and_many_visitors_are_none() {
+    let mut busy_site = site_after(visitors);
+    assert!(busy_site.published().is_empty());
+
+    let three = |second| String::from_iter((1..=3).map(|client| access_line(second, client, 200)));
+    let mut flooded = site_after(|second| visitors(second) + &three(second).repeat(6));
+    let why = flooded.driver.state("shop").unwrap().why.unwrap();
+    assert!(
+        why.starts_with("3 clients sent") && why.contains("192.0.2.3 (33 %)"),
+        "{why}"
+    );
+    assert_eq!(flooded.alarms().1, 1);
+
+    let pictures = |second| three(second).repeat(6).replace("/login", "/logo.png");
+    assert!(site_after(pictures).published().is_empty());
+}
+
+#[test]
+fn by_default_a_load_balancer_is_no_flood() {
+    for balancer in ["10.0.0.1", "192.0.2.1"] {
+        let line = |second| {
+            let line = access_line(second, 1, 200).replace("192.0.2.1", balancer);
+            line.replace(
+                '\n',
+                if balancer == "10.0.0.1" {
+                    "\n"
+                } else {
+                    " \"-\" \"-\" \"203.0.113.9\"\n"
+                },
+            )
+        };
+        let mut site = site_after(|second| line(second).repeat(30));
+        assert!(site.published().is_empty(), "{balancer}");
+    }
 }

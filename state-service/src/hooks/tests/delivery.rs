@@ -42,6 +42,10 @@ pub(super) fn wrapped_twice(line: &str) -> Vec<String> {
             .repeat(2),
         json!({"textPayload": line}).to_string().repeat(2),
     ];
+    if let Ok(parsed @ Value::Object(_)) = serde_json::from_str(line) {
+        let of_filebeat = json!({"log": {"offset": 7}, "host": {"name": "edge"}, "json": parsed});
+        bodies.push(of_filebeat.to_string().repeat(2));
+    }
     let prefixes = [
         "",
         "2026-01-31T12:00:00.000Z ",

@@ -3,10 +3,11 @@
 use super::Content;
 use crate::hooks::split::document::NodeRef;
 
-/// The fields that have one line: of Vector and Filebeat, Fluent Bit and Docker, journald and syslog-ng, Elastic's modules, CloudWatch
+/// The fields that have one line: of Vector and Filebeat, Filebeat if it has parsed JSON, Fluent Bit and Docker, journald and syslog-ng, Elastic's modules, CloudWatch
 /// Logs Insights, and Google's Cloud Logging.
-const LINE_FIELDS: [&[&str]; 7] = [
+const LINE_FIELDS: [&[&str]; 8] = [
     &["message"],
+    &["json"],
     &["log"],
     &["MESSAGE"],
     &["event", "original"],

@@ -36,17 +36,11 @@ pub(super) fn write_first_line(f: &mut Formatter<'_>, findings: &Findings) -> fm
     }
     match why_unknown(findings) {
         Some(why) => write!(f, "The log cannot tell whether there was an attack: {why}."),
-        None if findings.has_access_log && counts_requests(findings) => {
+        None if findings.has_access_log => {
             write!(f, "No minute stood out enough for a mail{when}.")
         }
         None => write!(f, "No minute had enough attackers for a mail{when}."),
     }
-}
-
-fn counts_requests(findings: &Findings) -> bool {
-    findings
-        .main_trial()
-        .is_some_and(|trial| trial.thresholds.requests.is_some())
 }
 
 fn period(since_ms: i64, until_ms: i64) -> String {

@@ -21,12 +21,7 @@ pub(super) fn write(f: &mut Formatter<'_>, findings: &Findings) -> fmt::Result {
             incidents(trial.incidents.len())
         )?;
     }
-    let flag = if findings.counts_together {
-        "run the service with --count-together, and "
-    } else {
-        ""
-    };
-    write!(f, "\n\nTo be mailed next time, {flag}send the log to")?;
+    write!(f, "\n\nTo be mailed next time, send the log to")?;
     write_hooks(f, &advice.hooks)?;
     if !given.is_empty() && advice.quieter.is_none() {
         write!(
