@@ -347,6 +347,7 @@ impl<S: Scenario> Object<S> {
             has_trouble: !imagined.trouble.is_empty(),
             ..self.case(scenario, now_ms)
         };
-        scenario.decide_case(&case)
+        self.decide_with_events(&case)
+            .unwrap_or_else(|| scenario.decide_case(&case))
     }
 }

@@ -510,16 +510,14 @@ impl<S: Scenario> Object<S> {
 
     #[inline(always)]
     fn fresh_vote(&self, scenario: Judge<'_, S>, now_ms: i64) -> Decision<S::Verdict> {
+        if self.has_had_events()
+            && let Some(decision) = self.decide_with_events(&self.case(scenario, now_ms))
+        {
+            return self.unless_agents_are_missed(decision, scenario, now_ms);
+        }
         match scenario.decide_case(&self.case(scenario, now_ms)) {
             Decision::NoQuorum if !scenario.is_normal_without_votes() => Decision::NoQuorum,
-            Decision::Verdict(verdict)
-                if self.incident.is_some()
-                    && verdict.severity() == Severity::Normal
-                    && self.may_alarm_go_on(scenario, now_ms) =>
-            {
-                Decision::NoQuorum
-            }
-            Decision::Verdict(verdict) => Decision::Verdict(verdict),
+            decision @ Decision::Verdict(_) => self.unless_agents_are_missed(decision, scenario, now_ms),
             _ if !self.votes.has_counted() => self.without_votes(&scenario),
             undecided => undecided,
         }

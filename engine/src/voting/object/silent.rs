@@ -19,9 +19,29 @@ use crate::voting::{
 pub(crate) const SILENT_AGENTS: &str = "no longer reporting";
 
 impl<S: Scenario> Object<S> {
+    /// Withholds a normal verdict that only the silence of agents has caused.
+    #[inline(always)]
+    pub(super) fn unless_agents_are_missed(
+        &self,
+        decision: Decision<S::Verdict>,
+        scenario: Judge<'_, S>,
+        now_ms: i64,
+    ) -> Decision<S::Verdict> {
+        match decision {
+            Decision::Verdict(verdict)
+                if self.incident.is_some()
+                    && verdict.severity() == Severity::Normal
+                    && self.may_alarm_go_on(scenario, now_ms) =>
+            {
+                Decision::NoQuorum
+            }
+            _ => decision,
+        }
+    }
+
     /// Would the alarm of the open incident go on if its silent agents had repeated their votes?
     #[cold]
-    pub(super) fn may_alarm_go_on(&self, scenario: Judge<'_, S>, now_ms: i64) -> bool {
+    fn may_alarm_go_on(&self, scenario: Judge<'_, S>, now_ms: i64) -> bool {
         let is_awaited = self
             .grace
             .as_ref()

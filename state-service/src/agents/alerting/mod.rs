@@ -57,6 +57,9 @@ pub(super) struct AlertingFacts {
     missed: Option<MissedTrouble>,
     #[serde(default)]
     lost_voters: LostVoters,
+    /// Has a hook recently received a log?
+    #[serde(default)]
+    pub(super) has_logs: bool,
     #[serde(flatten)]
     schedule: WorkSchedule,
 }
@@ -250,6 +253,7 @@ impl AlertingFacts {
         self.add_votes_in_alarms(&other.votes_in_alarms);
         self.add_missed(other.missed);
         self.add_lost_voters(other.lost_voters);
+        self.has_logs |= other.has_logs;
         self.schedule.merge(other.schedule);
     }
 
@@ -262,13 +266,19 @@ impl AlertingFacts {
         let mut problems = Vec::from_iter(lag(application.behind_ms));
         problems.extend(self.problems.iter().map(|((), problem)| problem.clone()));
         if application.behind_ms.is_some() {
-            let too_few = voters.judge(&mut roster, application);
+            let usual = application.agents_needed;
+            let with_logs = usual
+                .filter(|_| self.has_logs)
+                .and_then(AgentsNeeded::with_logs);
+            let mut application = application.clone();
+            application.agents_needed = with_logs.as_ref().or(usual);
+            let too_few = voters.judge(&mut roster, &application);
             // If people learn that too few agents are left at all, a list of objects adds nothing.
             if !too_few
                 .iter()
                 .any(|one| one.blocks_alarms || one.reason == ProblemReason::AgentSilent)
             {
-                problems.extend(voters::lost_voters(&self.lost_voters, application));
+                problems.extend(voters::lost_voters(&self.lost_voters, &application));
             }
             problems.extend(too_few);
         }

@@ -2,7 +2,6 @@ use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 
 use super::*;
 
-/// In the year 2100.
 /// In the year 2020.
 const PAST_MS: i64 = 1_600_000_000_000;
 

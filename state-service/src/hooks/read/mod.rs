@@ -6,6 +6,7 @@ use self::{
     expiry::AlertMemory,
     repeats::RepeatMemory,
     request::{HookRequest, LogSettings},
+    senders::SenderMemory,
     texts::{MAX_TEXT_BYTES, check_id, convert, shortened, without_logins},
     vote::{NoVote, Slot, Vote},
     warning::WarningCause,
@@ -18,9 +19,11 @@ use super::mapping::{
 use crate::objects::fields::Fields;
 
 mod alerts;
+pub(super) mod busy_clients;
 pub(super) mod clients;
 mod events;
 pub(super) mod expiry;
+pub(super) mod pages;
 pub(super) mod per_site;
 pub(super) mod repeats;
 pub(super) mod request;
@@ -36,6 +39,7 @@ pub(super) struct Reading<'r> {
     pub(super) settings: &'r LogSettings,
     pub(super) alerts: &'r AlertMemory,
     pub(super) repeats: &'r RepeatMemory,
+    pub(super) senders: &'r SenderMemory,
     pub(super) request: &'r HookRequest<'r>,
     pub(super) mapping: &'r Mapping,
     pub(super) item: &'r BodyItem<'r>,
