@@ -517,7 +517,9 @@ impl<S: Scenario> Object<S> {
         }
         match scenario.decide_case(&self.case(scenario, now_ms)) {
             Decision::NoQuorum if !scenario.is_normal_without_votes() => Decision::NoQuorum,
-            decision @ Decision::Verdict(_) => self.unless_agents_are_missed(decision, scenario, now_ms),
+            decision @ Decision::Verdict(_) => {
+                self.unless_agents_are_missed(decision, scenario, now_ms)
+            }
             _ if !self.votes.has_counted() => self.without_votes(&scenario),
             undecided => undecided,
         }
