@@ -380,10 +380,7 @@ fn clients_in(why: &str) -> BTreeSet<String> {
 async fn hook_and_backtest_name_the_same_clients_however_a_log_is_split() -> Result<()> {
     run_test("culprits", async |app| {
         let settings = app.folder().join("settings.toml");
-        std::fs::write(
-            &settings,
-            "count-together = true\nsites = ['*.example.com']",
-        )?;
+        std::fs::write(&settings, "sites = ['*.example.com']")?;
         let service = app.state_service("a", &[("config", &settings.display().to_string())])?;
         service.ready().await?;
         let api = service.api().await?;

@@ -167,9 +167,7 @@ async fn all_states_are_right_and_100_damaged_ones_are_named() -> Result<()> {
         service.ready().await?;
         vote(&topics, &["d"], Clear, 4).await?;
         let look = async || verify(&[]).await;
-        let knows = |(_, said): &(_, String)| {
-            said.contains("started with --quorum=5 instead of --quorum=2")
-        };
+        let knows = |(_, said): &(_, String)| said.contains("started with --quorum=5");
         let (code, said) = until("the change is named", TIMEOUT, look, knows).await?;
         ensure!(
             code == Some(0) && said.ends_with("Right: 400 transitions\nDifferences: 0\n"),

@@ -170,10 +170,7 @@ async fn stock_logs_of_nginx_and_apache_raise_one_mail_and_a_backtest_finds_the_
 {
     run_test("stock", async |app| {
         let settings = app.folder().join("settings.toml");
-        std::fs::write(
-            &settings,
-            "count-together = true\nsites = ['*.example.com']",
-        )?;
+        std::fs::write(&settings, "sites = ['*.example.com']")?;
         let expected = format!("{}=10s,{}=10s", EDGES[0], EDGES[1]);
         let service = start(
             app,
@@ -294,9 +291,7 @@ async fn stock_logs_of_nginx_and_apache_raise_one_mail_and_a_backtest_finds_the_
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flood_in_the_stock_access_log_of_nginx_raises_one_mail() -> Result<()> {
     run_test("access", async |app| {
-        let settings = app.folder().join("settings.toml");
-        std::fs::write(&settings, "count-together = true")?;
-        let service = start(app, "a", "", &[("config", &settings.display().to_string())])?;
+        let service = start(app, "a", "", &[])?;
         let catcher = MailCatcher::start(MailOptions::default()).await?;
         let smtp = format!("smtp://{}", catcher.address());
         let notifier = app.notifier("notifier", &smtp, ROUTES, &[("group-wait", "3s")])?;
@@ -363,7 +358,7 @@ async fn a_flood_in_the_stock_access_log_of_nginx_raises_one_mail() -> Result<()
             .iter()
             .map(|edge| edge.folder.join("var/log/nginx/access.log"));
         let mut command = tokio::process::Command::new(e2e::binary("state-service")?);
-        let arguments = ["backtest", "--json", "--count-together", "--pages", "600"];
+        let arguments = ["backtest", "--json", "--object", "shop", "--pages", "600"];
         let printed = output(command.args(arguments).args(logs)).await?;
         let found = &serde_json::from_str::<Value>(&printed)?["trials"][0]["incidents"];
         ensure!(

@@ -10,7 +10,7 @@ use super::{BLOG, Edge, SHOP, block};
 const WAF_GUIDE: &str = include_str!("../../../../../../../docs/guides/attacks.md");
 /// What the shipper in the guide reads, and where it sends that.
 const ACCESS_LOG: &str = "/var/log/nginx/access.log";
-const ACCESS_HOOK: &str = "access-log?threshold=10&pages=900&object=shop.example.com";
+const ACCESS_HOOK: &str = "access-log?object=shop.example.com";
 
 impl Edge {
     /// Turns on ModSecurity with the Core Rule Set, and starts syslog-ng. A stock firewall only detects, and its log has
