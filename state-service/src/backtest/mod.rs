@@ -222,7 +222,7 @@ fn run<S: Scenario>(
     };
     if config.logs.has_files() {
         let time = config.since.unwrap_or(i64::MIN)..=config.until.unwrap_or(i64::MAX);
-        let findings = logs::replay(&factory, &config.logs, time, rules.new)?;
+        let findings = logs::replay(&factory, &config.logs, time, rules.new, config.json)?;
         output::say(if config.json {
             serde_json::to_string(&findings)?
         } else {

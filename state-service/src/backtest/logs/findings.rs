@@ -64,9 +64,7 @@ impl Findings {
         results: Results,
     ) -> Self {
         let (since_ms, until_ms) = levels.time.unzip();
-        let is_given = |trial: &Trial| {
-            trial.thresholds.attackers.is_some() || trial.thresholds.requests.is_some()
-        };
+        let is_given = |trial: &Trial| trial.thresholds.is_given();
         let mut findings = Self {
             since_ms,
             until_ms,

@@ -173,6 +173,7 @@ pub(super) fn replay<S: Scenario>(
     args: &LogArgs,
     time: RangeInclusive<i64>,
     rules: RuleSet,
+    is_for_json: bool,
 ) -> Result<Findings> {
     let (mappings, chosen) = args.mappings::<S>()?;
     let files = LogFiles::find(&args.files)?;
@@ -196,7 +197,10 @@ pub(super) fn replay<S: Scenario>(
     let (votes, lines) = reader.read(&files)?;
     let levels = Levels::measure(&votes, &files, lines.has_access_log())?;
     let player = Player::new(factory, &mappings, &files, &votes, &levels)?;
-    let results = play_all(player, args, &lines, &levels)?;
+    // Only JSON shows what the hook's defaults would have raised.
+    let mut trials = args.trials();
+    trials.retain(|thresholds| is_for_json || thresholds.is_given());
+    let results = play_all(player, trials, args, &lines, &levels)?;
     let notes = args.ask_for_sites(&lines);
     let mut findings = Findings::new(rules, lines, &files, levels, results);
     findings.notes.extend(notes);
@@ -205,12 +209,13 @@ pub(super) fn replay<S: Scenario>(
 
 fn play_all<S: Scenario>(
     mut player: Player<'_, S>,
+    trials: Vec<Thresholds>,
     args: &LogArgs,
     lines: &LineCounts,
     levels: &Levels,
 ) -> Result<Results> {
     let play = |thresholds| player.play(thresholds, &[]);
-    let trials = args.trials().into_iter().map(play).collect::<Result<_>>()?;
+    let trials = trials.into_iter().map(play).collect::<Result<_>>()?;
     let hooks_of = |thresholds: &Thresholds| thresholds.hooks(lines, args.object.as_deref());
     let advice = Advice::find(&mut player, levels, hooks_of)?;
     Ok(Results {

@@ -22,6 +22,11 @@ pub(super) struct Thresholds {
 }
 
 impl Thresholds {
+    /// Does any of them replace a default?
+    pub(super) fn is_given(&self) -> bool {
+        self.attackers.is_some() || self.requests.is_some()
+    }
+
     /// If the mappings differ, this is the highest of their thresholds.
     pub(super) fn attackers_of(&self, site: &str, levels: &Levels) -> u8 {
         let (_, highest) = levels.needed.unwrap_or_default();
