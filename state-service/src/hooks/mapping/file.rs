@@ -29,6 +29,8 @@ struct MappingFile {
     check: Selectors,
     time: Option<Selectors>,
     began: Selectors,
+    last_seen: Selectors,
+    ended: Selectors,
     valid_for: Selectors,
     valid_from: Selectors,
     sends_changes: bool,
@@ -94,6 +96,8 @@ impl MappingFile {
             Err("verdict and the table [verdicts] need each other")
         } else if rivals_expires && !self.expires.is_empty() {
             Err("expires replaces verdict, alarm_until and valid_for: remove them")
+        } else if self.last_seen.is_empty() != self.ended.is_empty() {
+            Err("last_seen and ended need each other")
         } else if self.repeat_interval_ms > 0
             && !(self.expires.is_empty() && self.valid_for.is_empty())
         {
@@ -110,6 +114,8 @@ impl MappingFile {
             return Ok(Kind::Alerts(AlertRule {
                 time: self.time.take(),
                 began: take(&mut self.began),
+                last_seen: take(&mut self.last_seen),
+                ended: take(&mut self.ended),
                 valid_for: take(&mut self.valid_for),
                 valid_from: take(&mut self.valid_from),
                 expires: take(&mut self.expires),
@@ -130,6 +136,7 @@ impl MappingFile {
             &self.expires,
             &self.alarm_until,
             &self.began,
+            &self.last_seen,
         ];
         if !(1..=MAX_EVENTS).contains(&rule.threshold) {
             Err(format!("threshold must be from 1 to {MAX_EVENTS}"))

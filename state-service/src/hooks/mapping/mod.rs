@@ -42,7 +42,7 @@ impl Mapping {
     }
 
     /// Does its tool repeat alerts without saying how often?
-    pub(super) fn has_repeats(&self) -> bool {
+    pub(crate) fn has_repeats(&self) -> bool {
         matches!(&self.kind, Kind::Alerts(rule) if rule.repeat_interval_ms.is_some())
     }
 
@@ -130,6 +130,8 @@ pub(super) enum Kind {
 pub(super) struct AlertRule {
     pub(super) time: Option<Selectors>,
     pub(super) began: Selectors,
+    pub(super) last_seen: Selectors,
+    pub(super) ended: Selectors,
     pub(super) valid_for: Selectors,
     pub(super) valid_from: Selectors,
     pub(super) expires: Selectors,
@@ -168,7 +170,7 @@ impl EventRule {
     }
 }
 
-fn duration_ms<'de, D: Deserializer<'de>>(from: D) -> Result<i64, D::Error> {
+pub(super) fn duration_ms<'de, D: Deserializer<'de>>(from: D) -> Result<i64, D::Error> {
     let text = String::deserialize(from)?;
     let duration: Duration =
         common::process::time::parse_duration(&text).map_err(D::Error::custom)?;

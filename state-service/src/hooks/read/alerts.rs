@@ -12,6 +12,10 @@ use super::{
 };
 use crate::hooks::mapping::{AlertRule, terms::RankedVerdict};
 
+/// A recovery ends an alert within this time after its last failed probe, in ms. Probes and rules run about once a minute. In
+/// contrast, the alert of a dead Prometheus ends after at least four minutes.
+const MAX_RECOVERY_MS: i64 = 210_000;
+
 pub(super) fn read(reading: &mut Reading<'_>, rule: &AlertRule) -> Result<Vote, NoVote> {
     let verdict = reading.verdict()?;
     let slot = slot(reading, rule)?;
@@ -23,6 +27,9 @@ pub(super) fn read(reading: &mut Reading<'_>, rule: &AlertRule) -> Result<Vote, 
         Some(ends_ms) => follow_repeats(reading, &slot, verdict, began_ms, ends_ms)?,
         None => (verdict, valid_until_ms(reading, rule, &slot, observed_ms)?),
     };
+    if !verdict.is_trouble() && has_ended_unseen(reading, rule)? {
+        return Err(NoVote::Harmless);
+    }
     let valid_until_ms = valid_until_ms.filter(|_| verdict.is_trouble());
     // Of an alarm with a `time`, the service itself knows how late it is.
     if let Some(until_ms) = valid_until_ms.filter(|ms| *ms < arrived_ms && observed_ms.is_none()) {
@@ -41,6 +48,15 @@ pub(super) fn read(reading: &mut Reading<'_>, rule: &AlertRule) -> Result<Vote, 
         event: None,
         more_fields: reading.more_fields(),
     })
+}
+
+/// Has the alert ended only because its monitor has lost sight of the object? That is no recovery.
+fn has_ended_unseen(reading: &Reading<'_>, rule: &AlertRule) -> Result<bool, String> {
+    let Some(seen_ms) = rule.last_seen.time_if_set(reading.item)? else {
+        return Ok(false);
+    };
+    let ended_ms = rule.ended.time_if_set(reading.item)?;
+    Ok(ended_ms.is_some_and(|ended_ms| ended_ms - seen_ms > MAX_RECOVERY_MS))
 }
 
 fn slot(reading: &Reading<'_>, rule: &AlertRule) -> Result<Slot, NoVote> {
@@ -65,6 +81,7 @@ fn valid_until_ms(
 ) -> Result<Option<i64>, String> {
     let arrived_ms = reading.request.arrived_ms;
     let by_repeats = |default_ms| {
+        let default_ms = reading.request.given.repeat_ms.unwrap_or(default_ms);
         reading
             .repeats
             .lifetime_ms(&slot.agent, default_ms, arrived_ms)

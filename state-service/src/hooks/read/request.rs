@@ -4,11 +4,11 @@ use std::num::NonZeroU32;
 
 use common::schema::pattern::ObjectPatterns;
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de::Error as _};
 
 use super::{clients::Proxies, per_site::PerSite};
 use crate::{
-    hooks::mapping::{Mapping, selectors::ItemContext},
+    hooks::mapping::{Mapping, duration_ms, selectors::ItemContext},
     objects::login::Login,
 };
 
@@ -28,9 +28,20 @@ pub(crate) struct HookOptions {
     /// Like `requests`, but served or missing static files do not count.
     #[schemars(with = "Option<String>")]
     pub(crate) pages: Option<PerSite<NonZeroU32>>,
+    /// The interval at which the tool repeats its alerts, instead of what the mapping says; in ms.
+    #[serde(default, rename = "repeat", deserialize_with = "interval_ms")]
+    #[schemars(with = "Option<String>")]
+    pub(crate) repeat_ms: Option<i64>,
     /// The object of items that name none. Only a backtest has one.
     #[serde(skip)]
     pub(crate) unnamed_object: Option<String>,
+}
+
+fn interval_ms<'de, D: Deserializer<'de>>(from: D) -> Result<Option<i64>, D::Error> {
+    match duration_ms(from)? {
+        0 => Err(D::Error::custom("the interval must be more than 0")),
+        ms => Ok(Some(ms)),
+    }
 }
 
 /// How events count.

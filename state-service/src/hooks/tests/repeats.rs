@@ -75,3 +75,39 @@ fn kuma_says_whether_it_repeats_an_alarm() {
         assert!(found.contains(expected), "{found}");
     }
 }
+
+#[test]
+fn the_url_says_which_interval_to_assume() {
+    let body = json!({"alerts": [alert(&json!({}))]});
+    let found = votes("alertmanager", json!({"repeat": "1m"}), &body).concat();
+    assert!(found.contains("until 240"), "{found}");
+    assert!(serde_json::from_value::<HookOptions>(json!({"repeat": "0s"})).is_err());
+}
+
+#[test]
+fn an_alert_that_ends_long_after_its_last_probe_is_no_recovery() {
+    for (case, age_s, expected) in [
+        ("a recovery", 30, "UP"),
+        ("a recovery, with a probe each minute", 180, "UP"),
+        ("a dead Prometheus", 240, "skipped"),
+        ("a dead exporter, or a removed target", 600, "skipped"),
+    ] {
+        let resolved = alert(&json!({
+            "status": "resolved", "endsAt": "2026-01-31T12:00:00Z",
+            "annotations": {"last_probe": (NOW_MS / 1_000 - age_s).to_string()},
+        }));
+        let firing = alert(&json!({}));
+        for (tool, bodies) in [
+            (
+                "alertmanager",
+                [&firing, &resolved].map(|one| json!({"alerts": [one]})),
+            ),
+            ("prometheus", [&firing, &resolved].map(|one| json!([one]))),
+        ] {
+            let all = site_down();
+            let [_, found] =
+                bodies.map(|body| told(&all, all.get(tool).unwrap(), json!({}), &body).concat());
+            assert!(found.contains(expected), "{case}, {tool}: {found}");
+        }
+    }
+}
