@@ -223,9 +223,9 @@ impl AgentService {
         facts.has_logs = self.senders.has_recent_log(now_ms);
         facts.add_writes(&self.objects.writer.abandoned.lock(), now_ms);
         let cluster = &self.objects.cluster;
-        facts.add_copies(&cluster.copier_losses.lock(), now_ms);
-        if let Some(why) = cluster.copier_error.lock().as_deref() {
-            facts.add_not_ready(&view.instance, why);
+        facts.add_copies(&cluster.source.losses.lock(), now_ms);
+        if let Some(problem) = cluster.source_problem() {
+            facts.add_source_problem(problem);
         }
         facts
     }

@@ -47,7 +47,7 @@ pub(super) fn missed_trouble(missed: &MissedTrouble) -> AlertingProblem {
         objects.push("and others");
     }
     let detail = format!(
-        "the reports have waited for the service in a source topic, or on a wrong partition (in that case, set partitioner=murmur2_random). \
+        "other reports about the same objects have overtaken these, so let all agents use one topic and one partitioner. \
          They may have been enough for an alarm, so check {}",
         objects.join(", ")
     );

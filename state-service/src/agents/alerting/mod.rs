@@ -22,7 +22,10 @@ use super::{
     list::{Agent, Fault},
     roster::{Roster, RosterEntry},
 };
-use crate::cluster::lag::MAX_LAG_MS;
+use crate::cluster::{
+    lag::MAX_LAG_MS,
+    source::{SourceProblem, SourceProblemKind},
+};
 
 mod losses;
 mod needed;
@@ -111,6 +114,17 @@ impl AlertingFacts {
             true,
             detail,
         ));
+    }
+
+    /// Takes why the records of the source topic do not arrive.
+    pub(super) fn add_source_problem(&mut self, problem: SourceProblem) {
+        let reason = match problem.kind {
+            SourceProblemKind::Tolerated | SourceProblemKind::Behind => {
+                ProblemReason::PartitionBehind
+            }
+            SourceProblemKind::Failure => ProblemReason::PartitionStopped,
+        };
+        self.add(AlertingProblem::new(reason, true, problem.why));
     }
 
     /// Takes the bytes that are free and used on the disk of an instance.
