@@ -103,3 +103,8 @@ impl ResultCounts {
 pub fn count_deleted_records(count: u64) {
     ::metrics::counter!(DELETED_RECORDS).increment(count);
 }
+
+/// Counts records that were read, and that their topic has lost since.
+pub fn count_truncated_records(count: u64) {
+    ::metrics::counter!(TRUNCATED_RECORDS).increment(count);
+}

@@ -38,7 +38,7 @@ pub const METRICS: &[Metric] = &[
     Metric::new(
         INSTANCES_WITH_OTHER_RULES,
         MetricKind::Gauge,
-        "Instances whose rules differ from those of this one; above 0 only during a rollout",
+        "Instances whose rules or source topics differ from those of this one; above 0 only during a rollout",
     ),
     Metric::new(
         AGENT_SILENT,

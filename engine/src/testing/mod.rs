@@ -92,7 +92,7 @@ use crate::{
 mod histories;
 mod log;
 mod needed;
-mod processor;
+pub(crate) mod processor;
 mod rules;
 #[doc(hidden)]
 pub mod twin;
@@ -104,7 +104,7 @@ pub use processor::ProcessorDriver;
 use processor::{STATE, as_json};
 pub use rules::rules;
 
-const REPORT: u32 = 1;
+pub(crate) const REPORT: u32 = 1;
 const INCIDENT_EVENT: u32 = 11;
 const REPORT_WITH_CHECK: u32 = 12;
 const REPORT_WITH_WINDOW: u32 = 19;

@@ -47,8 +47,8 @@ const FIRST_OF_RECORDS: u32 = 1_000;
 pub struct ProcessorDriver<P: TaskProcessor> {
     pub(crate) task: Task<P>,
     create: Arc<dyn Fn() -> P + Send + Sync>,
-    pub(super) settings: TaskSettings,
-    pub(super) schemas: KnownSchemas,
+    pub(crate) settings: TaskSettings,
+    pub(crate) schemas: KnownSchemas,
     /// The schemas that [`Self::record`] has registered.
     of_records: Vec<String>,
     pub(super) now_ms: i64,
@@ -94,7 +94,7 @@ impl From<Output<'_>> for CommittedOutput {
     }
 }
 
-pub(super) struct KnownSchemas(pub(super) Registry);
+pub(crate) struct KnownSchemas(pub(crate) Registry);
 
 impl Schemas for KnownSchemas {
     fn lookup(&mut self, id: u32) -> Option<Result<Arc<avro::Schema>, String>> {
@@ -273,7 +273,8 @@ impl<P: TaskProcessor> ProcessorDriver<P> {
 
     /// Advances the time to `now_ms`, and fires each timer when it is due.
     pub fn advance_to(&mut self, now_ms: i64) {
-        while !self.holds_timers && self.task.next_timer_ms() < now_ms {
+        let is_held = self.holds_timers || self.task.time().clock.awaits_copies();
+        while !is_held && self.task.next_timer_ms() < now_ms {
             self.now_ms = self.now_ms.max(self.task.next_timer_ms());
             self.fire();
         }
@@ -289,7 +290,7 @@ impl<P: TaskProcessor> ProcessorDriver<P> {
         self.advance_to(now_ms);
     }
 
-    /// Processes a tick. If it `repeats`, the service counts as away until the next one.
+    /// Processes a tick, which says that all copies have arrived. If it `repeats`, a long gap after it is an outage.
     #[doc(hidden)]
     pub fn tick(&mut self, repeats: bool) {
         let clock = &mut self.task.time_mut().clock;
@@ -298,6 +299,7 @@ impl<P: TaskProcessor> ProcessorDriver<P> {
             partition: 0,
             issued_at_ms: self.now_ms,
             repeats,
+            copied_until_ms: None,
         });
     }
 

@@ -4,7 +4,7 @@
 //! late state is on hold: its states are tracked as usual, but no recipient is notified. When the catch-up ends, all
 //! objects are released together, which makes one notice.
 //!
-//! If the reports topic has the timestamps of its producers, or if reports are forwarded, the service dates each state by
+//! If the reports topic has the timestamps of its producers, or if copied reports are overtaken, the service dates each state by
 //! its replay instead. Only the times in the votes then show that an alarm has lasted longer than a moment.
 
 use std::ops::Range;

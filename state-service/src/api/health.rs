@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{context::ApiContext, error::ApiResult, extract::Params};
-use crate::cluster::{ClusterError, lag};
+use crate::cluster::{ClusterError, lag, source::SourceProblemKind};
 
 /// GET /livez: status 200 if no thread of the process is stuck. Otherwise, the process should be restarted.
 pub(super) async fn live<A>(State(context): State<ApiContext<A>>) -> ApiResult<&'static str> {
@@ -40,8 +40,11 @@ pub(super) async fn ready<A>(
     }
     let cluster = context.cluster()?;
     let view = cluster.query.view().borrow().clone();
-    let not_ready = view.not_ready.clone();
-    match not_ready.or_else(|| cluster.copier_error.lock().clone()) {
+    let of_source = cluster
+        .source_problem()
+        .filter(|problem| problem.kind != SourceProblemKind::Tolerated)
+        .map(|problem| problem.why);
+    match view.not_ready.clone().or(of_source) {
         None => Ok("ready\n"),
         Some(_) if options.serving && is_serving(&view, cluster.query.is_connected()) => {
             Ok("serving\n")
@@ -109,9 +112,16 @@ pub(super) struct ClusterAnswer {
     rules_meaning: Option<String>,
     /// The ids of the instances with other rules.
     other_rules: Vec<String>,
+    /// The `--source-topic` of the instance that answers, if it has one.
+    source_topics: Vec<String>,
+    /// The ids of the instances with other source topics.
+    other_sources: Vec<String>,
     /// How far the state is behind the present, for each partition that runs on this instance.
     #[schemars(with = "BTreeMap<String, i64>")]
     behind_ms: BTreeMap<u32, i64>,
+    /// Like `behind_ms`, but only for the forwarding of records that agents have written to the wrong partition.
+    #[schemars(with = "BTreeMap<String, i64>")]
+    forwarding_behind_ms: BTreeMap<u32, i64>,
     /// The `--num-standby-replicas` of the instance that answers.
     wanted_standbys: usize,
 }
@@ -132,7 +142,10 @@ pub(super) async fn cluster<A>(
         rules,
         rules_meaning,
         other_rules: cluster.peers.with_other_rules(),
+        source_topics: cluster.source.topics(),
+        other_sources: cluster.peers.with_other_sources(),
         behind_ms,
+        forwarding_behind_ms: crate::cluster::forwarding::behind_ms(&cluster.query),
         wanted_standbys: context.wanted_standbys,
     }))
 }

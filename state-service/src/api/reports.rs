@@ -210,6 +210,11 @@ fn map_hook(
             "the mapping {tool:?} has no [events], so it takes no threshold"
         )));
     }
+    if given.repeat_ms.is_some() && !mapping.has_repeats() {
+        return Err(Problem::bad_request(format!(
+            "the mapping {tool:?} has no repeat_interval, so it takes no repeat"
+        )));
+    }
     if let Some(refusal) = body.needs_splitting.filter(|_| !mapping.splits_arrays()) {
         return Err(refusal.into());
     }

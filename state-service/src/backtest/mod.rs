@@ -79,6 +79,9 @@ struct BacktestConfig<S: Scenario> {
     /// A flag that the service currently runs with, such as quorum=3; repeatable
     #[arg(long, value_name = "FLAG=VALUE")]
     today: Vec<String>,
+    /// As in the service: a report that is dated further in the future counts from its arrival
+    #[arg(long, env = "MAX_SKEW", value_name = "DURATION", default_value = "10s", value_parser = common::process::time::parse_duration)]
+    max_skew: Duration,
     /// As in the service: reports with a longer object id do not count
     #[arg(
         long,
@@ -219,6 +222,7 @@ fn run<S: Scenario>(
             object_id_bytes: config.max_object_id_bytes,
             record_bytes: config.max_record_bytes,
         },
+        max_skew: config.max_skew,
     };
     if config.logs.has_files() {
         let time = config.since.unwrap_or(i64::MIN)..=config.until.unwrap_or(i64::MAX);
@@ -266,6 +270,7 @@ struct ReplayFactory<'b, S: Scenario> {
     codecs: Arc<Codecs<S>>,
     application: &'b OfflineApp,
     limits: RecordLimits,
+    max_skew: Duration,
 }
 
 impl<S: Scenario> ReplayFactory<'_, S> {
@@ -303,7 +308,7 @@ impl<S: Scenario> ReplayFactory<'_, S> {
             objects: MemoryPool::of(OBJECTS_BYTES),
         };
         Ok(Replay::new(
-            self.rules[side].processor(&self.codecs),
+            self.rules[side].processor(&self.codecs, self.max_skew),
             partition,
             settings,
         )?)

@@ -139,7 +139,7 @@ pub(super) fn topic<S: Scenario>(
                 "partition {partition} of {topic} returns no records"
             );
             let batch = fetcher.next(Duration::from_millis(20));
-            for ((fetched, schema), is_copy) in batch.with_schemas().zip(batch.copies()) {
+            for ((fetched, schema), original) in batch.with_schemas().zip(batch.originals()) {
                 match fetched {
                     Fetched::Record(of, record) if of == partition && !is_done => {
                         let mut framed = Vec::new();
@@ -149,7 +149,7 @@ pub(super) fn topic<S: Scenario>(
                             add_frame(&mut framed, schema, &application.registry)?;
                             record.value = Some(&framed);
                         }
-                        if skipped.has(partition, &record) {
+                        if skipped.reason_of(partition, &record).is_some() {
                             continue;
                         }
                         let mut at_ms = record.timestamp_ms.unwrap_or_default();
@@ -162,7 +162,7 @@ pub(super) fn topic<S: Scenario>(
                         for replay in replays.iter_mut().filter(|_| !is_done) {
                             replay.feed_marked(
                                 &record,
-                                is_copy,
+                                original,
                                 at_ms,
                                 &mut BlockingLookup(&factory.application.registry),
                             )?;

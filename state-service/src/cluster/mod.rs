@@ -12,24 +12,30 @@ use axum::{
     body::Bytes,
     http::{HeaderMap, HeaderValue, Method, StatusCode, header},
 };
-use common::{http::access::Access, process::shutdown::Shutdown};
+use common::{
+    http::access::Access,
+    process::{shutdown::Shutdown, time::now_ms},
+};
 use engine::runtime::instance::query::{LocalTask, Query, ReadRoute};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 
 pub(crate) mod batches;
 pub(crate) mod client;
+pub(crate) mod forwarding;
 pub(crate) mod gather;
 pub(crate) mod lag;
 mod peers;
 pub(crate) mod position;
 pub(crate) mod read;
+pub(crate) mod source;
 
 use batches::ReadBatcher;
 use client::{HANDED_OVER, OUTCOME, PARTITIONS, PeerClient, root_cause};
 use lag::LagTracker;
 use peers::Peers;
 use position::RecordPosition;
+use source::{SourceHealth, SourceProblem};
 
 /// How long a request waits for an instance that owns the object, if the client sets no other time. A takeover takes
 /// about 2 s.
@@ -86,10 +92,7 @@ pub(crate) struct Cluster {
     pub(crate) client: Arc<PeerClient>,
     pub(crate) peers: Peers,
     pub(crate) lag: Arc<LagTracker>,
-    /// Why this instance cannot copy the source topic, although that is its job.
-    pub(crate) copier_error: parking_lot::Mutex<Option<String>>,
-    /// The records of the source topic that have become dead letters.
-    pub(crate) copier_losses: parking_lot::Mutex<engine::runtime::task::fates::Fates>,
+    pub(crate) source: SourceHealth,
     batcher: Arc<ReadBatcher>,
     /// Cancelled when this instance begins to stop.
     stopping: Shutdown,
@@ -139,10 +142,15 @@ impl Cluster {
             client,
             peers: Peers::default(),
             lag,
-            copier_error: parking_lot::Mutex::default(),
-            copier_losses: parking_lot::Mutex::default(),
+            source: SourceHealth::default(),
             stopping,
         }
+    }
+
+    /// Why the records of the source topic do not arrive; `None` if they do.
+    pub(crate) fn source_problem(&self) -> Option<SourceProblem> {
+        let others = self.peers.with_other_sources();
+        self.source.problem(&others, now_ms())
     }
 
     /// Finds the instance that owns a partition. If the partition has no owner yet, waits for one until `deadline`.

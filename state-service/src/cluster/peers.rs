@@ -1,7 +1,8 @@
-//! Checks whether the instances reach each other at the addresses that they advertise, and whether they have the same rules.
+//! Checks whether the instances reach each other at the addresses that they advertise, and whether they have the same rules and
+//! source topics.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::OnceLock,
     time::{Duration, Instant},
 };
@@ -14,7 +15,10 @@ use engine::runtime::{
 use parking_lot::RwLock;
 use serde::Deserialize;
 
-use super::client::{PeerClient, root_cause};
+use super::{
+    client::{PeerClient, root_cause},
+    source::SourceHealth,
+};
 use crate::metrics::INSTANCES_WITH_OTHER_RULES;
 
 /// Pause between two scans for new instances. An address that does not work is checked again at the same interval.
@@ -35,6 +39,8 @@ pub(crate) struct Peers {
     rules: OnceLock<RulesId>,
     /// For each instance that has answered: does it have other rules?
     has_other_rules: RwLock<BTreeMap<String, bool>>,
+    /// The ids of the instances with other source topics.
+    other_sources: RwLock<BTreeSet<String>>,
 }
 
 /// The fields of an instance's answer to `GET /v1/cluster` that this module uses.
@@ -46,6 +52,8 @@ struct PeerAnswer {
     /// `None` if the rules are not known, as for a service that does not vote.
     rules: Option<String>,
     rules_meaning: Option<String>,
+    /// `None` for release 0.9.
+    source_topics: Option<Vec<String>>,
 }
 
 impl PeerAnswer {
@@ -94,6 +102,11 @@ impl Peers {
             .collect()
     }
 
+    /// The ids of the instances whose source topics differ from those of this one.
+    pub(crate) fn with_other_sources(&self) -> Vec<String> {
+        self.other_sources.read().iter().cloned().collect()
+    }
+
     /// Does an instance have other rules, or has one not been asked yet?
     pub(crate) fn may_have_other_rules(&self, query: &Query) -> bool {
         let view = query.view();
@@ -123,8 +136,22 @@ impl Peers {
         }
     }
 
+    fn note_sources(&self, instance: &str, theirs: Option<&[String]>, own: &[String]) {
+        let mut others = self.other_sources.write();
+        if theirs.is_none_or(|theirs| theirs == own) {
+            others.remove(instance);
+        } else if others.insert(instance.to_owned()) {
+            tracing::warn!(
+                instance,
+                theirs = theirs.unwrap_or_default().join(","),
+                own = own.join(","),
+                "the instance does not have the same --source-topic as this one, and only the owner of partition 0 copies: restart all instances with the same settings"
+            );
+        }
+    }
+
     /// Checks the addresses of all other instances regularly. Never returns, and ends when the future is dropped.
-    pub(crate) async fn watch(&self, client: &PeerClient, query: &Query) {
+    pub(crate) async fn watch(&self, client: &PeerClient, query: &Query, source: &SourceHealth) {
         let mut checks: BTreeMap<String, PeerCheck> = BTreeMap::new();
         let mut not_reached_by = BTreeMap::new();
         loop {
@@ -135,6 +162,9 @@ impl Peers {
             self.has_other_rules
                 .write()
                 .retain(|id, _| checks.contains_key(id));
+            self.other_sources
+                .write()
+                .retain(|id| checks.contains_key(id));
             for other in others {
                 let check = checks.entry(other.id.clone()).or_default();
                 if check.endpoint != other.endpoint {
@@ -145,7 +175,8 @@ impl Peers {
                 }
                 let is_recent = check.at.is_some_and(|at| at.elapsed() < CHECK_INTERVAL);
                 let has_same_rules = self.has_other_rules.read().get(&other.id) == Some(&false);
-                if check.failures == 0 && is_recent && has_same_rules {
+                let has_same_sources = !self.other_sources.read().contains(&other.id);
+                if check.failures == 0 && is_recent && has_same_rules && has_same_sources {
                     continue;
                 }
                 check.at = Some(Instant::now());
@@ -157,6 +188,8 @@ impl Peers {
                         }
                         if let Some(answer) = answer {
                             self.note_rules(&other.id, answer.rules());
+                            let theirs = answer.source_topics.as_deref();
+                            self.note_sources(&other.id, theirs, &source.topics());
                             note_own_address(
                                 &me,
                                 &other,
@@ -179,7 +212,9 @@ impl Peers {
                     }
                 }
             }
-            let count = u32::try_from(self.with_other_rules().len()).unwrap_or(u32::MAX);
+            let mut differing = self.other_sources.read().clone();
+            differing.extend(self.with_other_rules());
+            let count = u32::try_from(differing.len()).unwrap_or(u32::MAX);
             metrics::gauge!(INSTANCES_WITH_OTHER_RULES).set(count);
         }
     }

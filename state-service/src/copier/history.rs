@@ -2,15 +2,20 @@
 //!
 //! Only a report that would still count is copied. Older ones would look like reports that came too late, and one that its
 //! agent has replaced would repeat an incident that is over.
+//!
+//! The selection depends only on the [`FirstStart`], which the position stores. So a restart does not change it.
 
 use std::{
     collections::HashMap,
     hash::{BuildHasher as _, RandomState},
 };
 
-use common::schema::CheckFields;
+use common::{
+    kafka::{self, record::TopicRecord},
+    schema::CheckFields,
+};
 
-use super::topic::Offsets;
+use super::topic::{Offsets, SourceTopic};
 use crate::objects::source::SourceReport;
 
 /// Maximum number of votes whose latest report is searched for. All reports of further votes are copied.
@@ -18,62 +23,113 @@ const MAX_VOTES: usize = 1_000_000;
 /// A report that expires within this time could be late when its copy arrives; in ms.
 const MAX_COPY_DELAY_MS: i64 = 10_000;
 
+/// The moment at which an application first copied a topic.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct FirstStart {
+    /// In ms since 1970.
+    pub(super) at_ms: i64,
+    /// The last stable offsets at that time.
+    pub(super) ends: Offsets,
+}
+
+impl FirstStart {
+    /// For each partition, the offset of the first record that is at most `history_ms` older than the start.
+    pub(super) fn history_offsets(
+        &self,
+        consumer: &kafka::Consumer,
+        topic: &SourceTopic,
+        history_ms: i64,
+    ) -> anyhow::Result<Offsets> {
+        let recent = topic.offsets_since(consumer, self.at_ms.saturating_sub(history_ms))?;
+        let mut offsets = topic.ends(consumer)?;
+        for (partition, offset) in recent.iter().chain(&self.ends) {
+            let first = offsets.entry(*partition).or_default();
+            *first = (*first).min(*offset);
+        }
+        Ok(offsets)
+    }
+
+    /// A partition that was truncated may never reach its earlier end.
+    pub(super) fn limit_to(&mut self, present_ends: &Offsets) {
+        for (partition, end) in &mut self.ends {
+            *end = (*end).min(*present_ends.get(partition).unwrap_or(&0));
+        }
+    }
+}
+
 /// The records that the topic had before the first start.
-pub(super) struct History {
-    ends: Offsets,
-    /// Records from before this time are ignored, even if they are invalid.
-    since_ms: i64,
+pub(crate) struct History {
+    start: FirstStart,
     freshness_ms: i64,
-    /// The time of the latest report of each vote, by a hash of its object, its agent and its check.
-    latest_ms: HashMap<u64, i64>,
+    /// The latest report of each vote, by a hash of its object, its agent and its check.
+    latest: HashMap<u64, LatestReport>,
     hasher: RandomState,
 }
 
+struct LatestReport {
+    observed_at_ms: i64,
+    /// Its partition and offset. A report without any valid time gets a slightly different one each time that it is read.
+    place: (i32, i64),
+}
+
 impl History {
-    pub(super) fn new(ends: Offsets, freshness_ms: i64, now_ms: i64) -> Self {
+    pub(super) fn new(start: FirstStart, freshness_ms: i64) -> Self {
         Self {
-            ends,
-            since_ms: now_ms.saturating_sub(freshness_ms),
+            start,
             freshness_ms,
-            latest_ms: HashMap::new(),
+            latest: HashMap::new(),
             hasher: RandomState::new(),
         }
     }
 
-    pub(super) fn since_ms(&self) -> i64 {
-        self.since_ms
-    }
-
     pub(super) fn ends(&self) -> &Offsets {
-        &self.ends
+        &self.start.ends
     }
 
-    pub(super) fn contains(&self, partition: i32, offset: i64) -> bool {
-        self.ends.get(&partition).is_some_and(|end| offset < *end)
+    pub(super) fn contains(&self, record: &TopicRecord) -> bool {
+        let end = self.ends().get(&record.partition);
+        end.is_some_and(|end| record.offset < *end)
+    }
+
+    /// Such a record is ignored even if it is invalid.
+    pub(super) fn is_too_old(&self, record: &TopicRecord) -> bool {
+        record.timestamp_ms < Some(self.start.at_ms.saturating_sub(self.freshness_ms))
     }
 
     /// Call this for each report of the history, before the first call of [`Self::still_counts`].
-    pub(super) fn add(&mut self, report: &SourceReport, check: &CheckFields) {
+    pub(super) fn add(&mut self, record: &TopicRecord, report: &SourceReport, check: &CheckFields) {
         let vote = self.vote_of(report, check);
-        if self.latest_ms.len() < MAX_VOTES || self.latest_ms.contains_key(&vote) {
-            let latest_ms = self.latest_ms.entry(vote).or_insert(i64::MIN);
-            *latest_ms = report.observed_at_ms.max(*latest_ms);
+        let is_latest = match self.latest.get(&vote) {
+            Some(latest) => report.observed_at_ms >= latest.observed_at_ms,
+            None => self.latest.len() < MAX_VOTES,
+        };
+        if is_latest {
+            let latest = LatestReport {
+                observed_at_ms: report.observed_at_ms,
+                place: (record.partition, record.offset),
+            };
+            self.latest.insert(vote, latest);
         }
     }
 
+    /// Did the report count at the first start?
     pub(super) fn still_counts(
         &self,
+        record: &TopicRecord,
         report: &SourceReport,
         check: &CheckFields,
-        now_ms: i64,
     ) -> bool {
-        let latest_ms = self.latest_ms.get(&self.vote_of(report, check));
+        let latest = self.latest.get(&self.vote_of(report, check));
+        let has_later = latest.is_some_and(|latest| {
+            latest.observed_at_ms > report.observed_at_ms
+                && latest.place != (record.partition, record.offset)
+        });
         // Events add up, instead of replacing each other.
-        let is_replaced = check.events_needed.is_none() && latest_ms > Some(&report.observed_at_ms);
+        let is_replaced = has_later && check.events_needed.is_none();
         let usual_expiry_ms = report.observed_at_ms.saturating_add(self.freshness_ms);
         let expiry_ms = check.valid_until_ms.unwrap_or(usual_expiry_ms);
         let margin_ms = MAX_COPY_DELAY_MS.min(self.freshness_ms / 4);
-        !is_replaced && expiry_ms > now_ms + margin_ms
+        !is_replaced && expiry_ms > self.start.at_ms + margin_ms
     }
 
     fn vote_of(&self, report: &SourceReport, check: &CheckFields) -> u64 {
@@ -106,15 +162,24 @@ fn only_the_latest_report_of_each_vote_counts_while_it_is_fresh() {
         (report("d", 20), &event, true),
         (report("d", 10), &event, true),
     ];
-    let mut history = History::new(Offsets::new(), 60_000, NOW);
-    for (report, check, _) in &cases {
-        history.add(report, check);
+    let record = |offset| TopicRecord {
+        topic: "audit".to_owned(),
+        partition: 0,
+        offset,
+        timestamp_ms: None,
+        key: None,
+        value: None,
+    };
+    let start = FirstStart {
+        at_ms: NOW,
+        ends: Offsets::new(),
+    };
+    let mut history = History::new(start, 60_000);
+    for (offset, (report, check, _)) in (0..).zip(&cases) {
+        history.add(&record(offset), report, check);
     }
-    for (index, (report, check, counts)) in cases.iter().enumerate() {
-        assert_eq!(
-            history.still_counts(report, check, NOW),
-            *counts,
-            "case {index}"
-        );
+    for (offset, (report, check, counts)) in (0..).zip(&cases) {
+        let found = history.still_counts(&record(offset), report, check);
+        assert_eq!(found, *counts, "case {offset}");
     }
 }

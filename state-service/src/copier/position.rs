@@ -1,180 +1,210 @@
-//! Finds where the copier continues in the source topic.
+//! How far the source topic was copied, and how that is stored. This code is pure.
+//!
+//! The stored [`SourcePosition`] has one map of numbers, with these keys:
+//!
+//! | key | number |
+//! |---|---|
+//! | `3` | the next offset of partition 3 |
+//! | `3.offset`, `3.epoch`, `3.time`, `3.read`, `3.hash` | the [`Bookmark`] of the last copied record of partition 3 |
+//! | `until` | [`CopyPosition::copied_until_ms`] |
+//! | `started`, `3.end` | the [`FirstStart`], until its history is copied |
 
 use std::collections::BTreeMap;
 
 use anyhow::bail;
-use common::kafka;
-use engine::{
-    metrics::count_deleted_records,
-    runtime::{instance::query::LocalTask, task::source_position::SourcePosition},
-};
-use rdkafka::{consumer::Consumer as _, producer::FutureRecord};
-use tokio::runtime::Handle;
+use common::kafka::bookmark::Bookmark;
+use engine::runtime::task::source_position::SourcePosition;
 
-use super::{
-    REQUEST_TIMEOUT, RETRY_INTERVAL, TopicCopier,
-    topic::{Offsets, SourceTopic},
-};
+use super::{history::FirstStart, topic::Offsets};
 
-/// Where the copier starts.
-pub(super) struct Start {
-    pub(super) position: SourcePosition,
-    /// Has this application never copied the topic?
-    pub(super) is_first: bool,
+const BOOKMARK_KEYS: [&str; 5] = ["offset", "epoch", "time", "read", "hash"];
+const UNTIL_KEY: &str = "until";
+const STARTED_KEY: &str = "started";
+const END_KEY: &str = "end";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct CopyPosition {
+    pub(super) topic: String,
+    pub(super) topic_id: Option<String>,
+    pub(super) cluster_id: Option<String>,
+    pub(super) offsets: Offsets,
+    pub(super) bookmarks: BTreeMap<i32, Bookmark>,
+    /// All records that were written before this time are before `offsets`; in ms since 1970.
+    pub(super) copied_until_ms: Option<i64>,
+    pub(super) first_start: Option<FirstStart>,
 }
 
-impl TopicCopier {
-    /// The position after the last copied records, with an offset for each partition. `None` if this instance has lost
-    /// partition 0.
-    pub(super) fn find_start(
-        &self,
-        consumer: &kafka::Consumer,
-        topic: &SourceTopic,
-        is_mine: &impl Fn() -> bool,
-    ) -> anyhow::Result<Option<Start>> {
-        let Some(task) = self.await_positions(is_mine)? else {
-            return Ok(None);
-        };
-        let in_group = SourcePosition {
-            topic: self.from.clone(),
-            topic_id: topic.id.clone(),
-            cluster_id: consumer.client().fetch_cluster_id(REQUEST_TIMEOUT),
-            next_offsets: stored_form(&topic.committed(consumer)?),
-        };
-        let stored = SourcePosition::stored(&task.store, &self.from)?;
-        let is_first = stored.is_none() && in_group.next_offsets.is_empty();
-        let mut position = merge(in_group, stored, &self.name)?;
-        let mut offsets = Offsets::new();
-        for partition in 0..topic.partitions {
-            let next = position.next_offsets.get(&partition.to_string()).copied();
-            offsets.insert(partition, self.nearest_offset(consumer, partition, next)?);
+impl CopyPosition {
+    pub(super) fn of(stored: SourcePosition) -> Self {
+        let numbers = &stored.next_offsets;
+        let offsets: Offsets = numbers
+            .iter()
+            .filter_map(|(key, next)| Some((key.parse().ok()?, *next)))
+            .collect();
+        let number =
+            |partition: i32, key: &str| numbers.get(&format!("{partition}.{key}")).copied();
+        let bookmarks = offsets.keys().filter_map(|partition| {
+            let bookmark = bookmark_of(BOOKMARK_KEYS.map(|key| number(*partition, key)))?;
+            Some((*partition, bookmark))
+        });
+        let ends = offsets
+            .keys()
+            .filter_map(|partition| Some((*partition, number(*partition, END_KEY)?)));
+        Self {
+            topic: stored.topic,
+            topic_id: stored.topic_id,
+            cluster_id: stored.cluster_id,
+            bookmarks: bookmarks.collect(),
+            copied_until_ms: numbers.get(UNTIL_KEY).copied(),
+            first_start: numbers.get(STARTED_KEY).map(|at_ms| FirstStart {
+                at_ms: *at_ms,
+                ends: ends.collect(),
+            }),
+            offsets,
         }
-        position.next_offsets = stored_form(&offsets);
-        Ok(Some(Start { position, is_first }))
     }
 
-    /// `next`, or the nearest offset that the partition has. Without `next`, that is its oldest one.
-    fn nearest_offset(
-        &self,
-        consumer: &kafka::Consumer,
-        partition: i32,
-        next: Option<i64>,
-    ) -> anyhow::Result<i64> {
-        let (low, high) = consumer.fetch_watermarks(&self.from, partition, REQUEST_TIMEOUT)?;
-        let next = next.unwrap_or(low);
-        let topic = &self.from;
-        if next < low {
-            let deleted = low - next;
-            tracing::error!(
-                partition,
-                deleted,
-                topic,
-                "the retention of the topic has deleted records before they were copied: give it a longer retention.ms"
-            );
-            count_deleted_records(deleted.unsigned_abs());
-        } else if next > high {
-            tracing::warn!(
-                partition,
-                topic,
-                "the log was truncated; copying from its new end"
-            );
+    pub(super) fn stored(&self) -> SourcePosition {
+        let mut numbers = BTreeMap::new();
+        for (partition, next) in &self.offsets {
+            numbers.insert(partition.to_string(), *next);
         }
-        Ok(next.min(high).max(low))
-    }
-
-    /// Waits until partition 0 has stored all positions that were written so far, and returns its task.
-    fn await_positions(&self, is_mine: &impl Fn() -> bool) -> anyhow::Result<Option<LocalTask>> {
-        let Some(task) = self.first_task() else {
-            return Ok(None);
-        };
-        let value = self.positions.encode(&SourcePosition::default())?;
-        let mut config = self.kafka.producer(&self.name);
-        let writer = kafka::RecordWriter::new(config.set(
-            "message.timeout.ms",
-            REQUEST_TIMEOUT.as_millis().to_string(),
-        ))?;
-        let record = FutureRecord::to(&self.names.reports)
-            .partition(0)
-            .key(SourcePosition::KEY);
-        let offset = Handle::current()
-            .block_on(writer.write(record.payload(&value)))?
-            .offset;
-        while is_mine() {
-            let applied = self.cluster.query.wait_until_applied(&task, offset);
-            if let Ok(is_open) = Handle::current()
-                .block_on(async { tokio::time::timeout(RETRY_INTERVAL, applied).await })
-            {
-                return Ok(is_open.then_some(task));
+        for (partition, bookmark) in &self.bookmarks {
+            for (key, number) in BOOKMARK_KEYS.into_iter().zip(numbers_of(bookmark)) {
+                numbers.insert(format!("{partition}.{key}"), number);
             }
         }
-        Ok(None)
-    }
-}
-
-/// The offsets as a [`SourcePosition`] has them.
-pub(super) fn stored_form(offsets: &Offsets) -> BTreeMap<String, i64> {
-    let all = offsets.iter();
-    all.map(|(partition, next)| (partition.to_string(), *next))
-        .collect()
-}
-
-/// The reverse of [`stored_form`].
-pub(super) fn offsets_of(position: &SourcePosition) -> Offsets {
-    let all = position.next_offsets.iter();
-    all.filter_map(|(partition, next)| Some((partition.parse().ok()?, *next)))
-        .collect()
-}
-
-/// Adds the `stored` offsets to those of the consumer group. The later one counts: the group can have lost its offsets, and
-/// an operator can move the group's.
-fn merge(
-    mut position: SourcePosition,
-    stored: Option<SourcePosition>,
-    group: &str,
-) -> anyhow::Result<SourcePosition> {
-    let Some(stored) = stored else {
-        return Ok(position);
-    };
-    if stored.topic_id == position.topic_id {
-        for (partition, offset) in stored.next_offsets {
-            let next = position.next_offsets.entry(partition).or_default();
-            *next = offset.max(*next);
+        if let Some(at_ms) = self.copied_until_ms {
+            numbers.insert(UNTIL_KEY.to_owned(), at_ms);
         }
-    } else if stored.cluster_id != position.cluster_id && position.next_offsets.is_empty() {
-        bail!(
-            "the state is from another Kafka, whose offsets do not apply here: say where to continue, with `kafka-consumer-groups \
-             --reset-offsets --execute --group {group} --topic {}` and --to-earliest, --to-latest or --to-datetime",
-            position.topic
-        );
+        if let Some(start) = &self.first_start {
+            numbers.insert(STARTED_KEY.to_owned(), start.at_ms);
+            for (partition, end) in &start.ends {
+                numbers.insert(format!("{partition}.{END_KEY}"), *end);
+            }
+        }
+        SourcePosition {
+            topic: self.topic.clone(),
+            topic_id: self.topic_id.clone(),
+            cluster_id: self.cluster_id.clone(),
+            next_offsets: numbers,
+        }
     }
-    Ok(position)
+
+    /// Combines the `stored` position with this one, which has the topic's present ids and the offsets of the consumer `group`.
+    ///
+    /// # Errors
+    /// The stored offsets are from another cluster, and the group has none.
+    pub(super) fn combined_with(mut self, stored: Self, group: &str) -> anyhow::Result<Self> {
+        if stored.topic_id == self.topic_id {
+            return Ok(stored.moved_on_to(&self.offsets));
+        }
+        if stored.cluster_id == self.cluster_id {
+            tracing::warn!(
+                topic = self.topic,
+                "the source topic was recreated; copying from its beginning"
+            );
+            // The copier's last commit can have come just after the topic was recreated.
+            self.offsets
+                .retain(|partition, next| stored.offsets.get(partition) != Some(next));
+        } else if self.offsets.is_empty() {
+            bail!(
+                "the state is from another Kafka, whose offsets do not apply here: say where to continue, with `kafka-consumer-groups \
+                 --reset-offsets --execute --group {group} --topic {}` and --to-earliest, --to-latest or --to-datetime",
+                self.topic
+            );
+        }
+        Ok(self)
+    }
+
+    /// The later offset counts: the group can have lost its offsets, and an operator can move them to skip records.
+    fn moved_on_to(mut self, in_group: &Offsets) -> Self {
+        for (partition, next) in in_group {
+            if self.offsets.get(partition) < Some(next) {
+                self.offsets.insert(*partition, *next);
+                self.bookmarks.remove(partition);
+            }
+        }
+        self
+    }
 }
 
-#[test]
-fn the_later_offset_counts_unless_the_topic_is_another_one() {
-    let at = |cluster: &str, topic: &str, offsets: &[i64]| SourcePosition {
-        topic: "audit".to_owned(),
-        topic_id: Some(topic.to_owned()),
-        cluster_id: Some(cluster.to_owned()),
-        next_offsets: (0..)
-            .zip(offsets)
-            .map(|(at, next): (u8, _)| (at.to_string(), *next))
-            .collect(),
-    };
-    let cases: [(&str, _, Option<&[i64]>); 5] = [
-        ("a deleted group", at("c", "t", &[]), Some(&[5, 7])),
-        (
-            "a group that was moved",
-            at("c", "t", &[9, 0]),
-            Some(&[9, 7]),
-        ),
-        ("a new topic", at("c", "new", &[]), Some(&[])),
-        ("a mirror", at("other", "copy", &[1, 2]), Some(&[1, 2])),
-        ("a mirror without offsets", at("other", "copy", &[]), None),
-    ];
-    for (what, group, expected) in cases {
-        let merged = merge(group, Some(at("c", "t", &[5, 7])), "group").ok();
-        let offsets = merged.map(|one| Vec::from_iter(one.next_offsets.into_values()));
-        assert_eq!(offsets.as_deref(), expected, "{what}");
+fn numbers_of(bookmark: &Bookmark) -> [i64; 5] {
+    [
+        bookmark.offset,
+        bookmark.leader_epoch.into(),
+        bookmark.timestamp_ms,
+        bookmark.read_at_ms,
+        bookmark.hash.cast_signed(),
+    ]
+}
+
+fn bookmark_of([offset, epoch, time, read, hash]: [Option<i64>; 5]) -> Option<Bookmark> {
+    Some(Bookmark {
+        offset: offset?,
+        leader_epoch: epoch?.try_into().ok()?,
+        timestamp_ms: time?,
+        read_at_ms: read?,
+        hash: hash?.cast_unsigned(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(cluster: &str, topic: &str, offsets: &[i64]) -> CopyPosition {
+        CopyPosition {
+            topic: "audit".to_owned(),
+            topic_id: Some(topic.to_owned()),
+            cluster_id: Some(cluster.to_owned()),
+            offsets: (0..).zip(offsets.iter().copied()).collect(),
+            ..CopyPosition::default()
+        }
+    }
+
+    #[test]
+    fn the_later_offset_counts_unless_the_topic_is_another_one() {
+        let cases: [(&str, _, Option<&[i64]>); 7] = [
+            ("a deleted group", at("c", "t", &[]), Some(&[5, 7])),
+            ("a moved group", at("c", "t", &[9, 0]), Some(&[9, 7])),
+            ("a new topic", at("c", "new", &[]), Some(&[])),
+            ("a late commit", at("c", "new", &[5, 7]), Some(&[])),
+            ("an operator's choice", at("c", "new", &[1]), Some(&[1])),
+            ("a mirror", at("other", "copy", &[5, 2]), Some(&[5, 2])),
+            ("a mirror without offsets", at("other", "copy", &[]), None),
+        ];
+        for (what, group, expected) in cases {
+            let combined = group.combined_with(at("c", "t", &[5, 7]), "group").ok();
+            let offsets = combined.map(|one| Vec::from_iter(one.offsets.into_values()));
+            assert_eq!(offsets.as_deref(), expected, "{what}");
+        }
+    }
+
+    #[test]
+    fn only_the_offsets_have_numbers_as_keys_and_the_rest_is_optional() {
+        let plain = at("c", "t", &[5, 7]);
+        let bookmark = Bookmark {
+            offset: 6,
+            leader_epoch: -1,
+            timestamp_ms: 10,
+            read_at_ms: 11,
+            hash: u64::MAX,
+        };
+        let full = CopyPosition {
+            bookmarks: [(1, bookmark)].into(),
+            copied_until_ms: Some(9),
+            first_start: Some(FirstStart {
+                at_ms: 8,
+                ends: [(0, 20), (1, 30)].into(),
+            }),
+            ..plain.clone()
+        };
+        let mut stored = full.stored();
+        assert_eq!(CopyPosition::of(stored.clone()), full);
+        // This is what release 0.9 keeps of a position.
+        let numbers = &mut stored.next_offsets;
+        numbers.retain(|key, _| key.parse::<i32>().is_ok());
+        assert_eq!(CopyPosition::of(stored), plain);
     }
 }

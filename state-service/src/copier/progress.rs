@@ -1,110 +1,174 @@
-//! Finds out up to which time the source topic was copied.
+//! Finds out up to which time the source topic was copied, and what holds it up.
 //!
-//! Each instance compares the offsets of the copier's consumer group with the ends of the topic. It needs no word from the
-//! copier, so it also notices if no instance copies at all.
+//! Each instance compares the offsets of the copier's consumer group with the high watermarks of the topic. It needs no word
+//! from the copier, so it also notices if no instance copies at all.
 
-use std::{collections::VecDeque, convert::Infallible, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, ops::Range, time::Duration};
 
+use anyhow::ensure;
 use common::{kafka, process::time::now_ms};
+use rdkafka::consumer::Consumer as _;
 
 use super::{
     TopicCopier,
-    topic::{Offsets, SourceTopic, has_reached},
+    ends::PartitionEnds,
+    topic::{Offsets, SourceTopic},
 };
+use crate::cluster::source::SourceDelay;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of samples that wait for the copier.
-const MAX_SAMPLES: usize = 60;
+/// If a partition is behind by this time, the brokers are asked for the cause; in ms.
+const EXPLAINED_AFTER_MS: i64 = 5_000;
 
-/// The ends that the topic had at some times, as far as the copier has not reached them. The oldest comes first.
+/// How far each partition of a topic was copied.
 #[derive(Default)]
-struct Samples(VecDeque<(i64, Offsets)>);
+struct CopyProgress {
+    topic_id: Option<String>,
+    partitions: BTreeMap<i32, PartitionEnds>,
+}
 
-impl Samples {
-    fn add(&mut self, at_ms: i64, ends: Offsets) {
-        if self.0.len() >= MAX_SAMPLES {
-            self.0.pop_back();
+impl CopyProgress {
+    /// Takes the group's offsets, and the `ends` that the partitions had after those were read.
+    ///
+    /// # Errors
+    /// The offsets are not those of this log.
+    fn add(
+        &mut self,
+        copied: &Offsets,
+        ends: &Offsets,
+        asked_ms: Range<i64>,
+    ) -> anyhow::Result<()> {
+        for (partition, end) in ends {
+            let next = copied.get(partition).copied().unwrap_or(0);
+            ensure!(
+                next <= *end,
+                "partition {partition} ends before the records that were copied"
+            );
+            let known = self.partitions.entry(*partition).or_default();
+            known.add(*end, asked_ms.clone());
+            known.reach(next);
         }
-        self.0.push_back((at_ms, ends));
+        Ok(())
     }
 
-    /// Removes the samples that were copied, and returns the time of the latest one.
-    fn remove_copied(&mut self, copied: &Offsets) -> Option<i64> {
-        // The ends of a topic that was cut or created again are never reached, so a later sample overrules them.
-        let last = self
-            .0
-            .iter()
-            .rposition(|(_, ends)| has_reached(copied, ends))?;
-        let (at_ms, _) = self.0.drain(..=last).next_back()?;
-        Some(at_ms)
+    fn copied_until_ms(&self) -> Option<i64> {
+        let all = self.partitions.values();
+        all.map(PartitionEnds::read_until_ms).min().flatten()
+    }
+
+    /// The partitions that are not copied until `at_ms`.
+    fn behind(&self, at_ms: i64) -> Vec<i32> {
+        let all = self.partitions.iter();
+        all.filter(|(_, ends)| ends.read_until_ms() < Some(at_ms))
+            .map(|(partition, _)| *partition)
+            .collect()
+    }
+}
+
+/// Asks the brokers about the progress. All methods block.
+struct ProgressWatcher {
+    copier: TopicCopier,
+    /// Its ends are the high watermarks.
+    uncommitted: kafka::Consumer,
+    /// Its ends are the last stable offsets.
+    committed: kafka::Consumer,
+    progress: CopyProgress,
+}
+
+impl ProgressWatcher {
+    fn new(copier: TopicCopier) -> anyhow::Result<Self> {
+        Ok(Self {
+            uncommitted: copier.uncommitted_client()?,
+            committed: kafka::create(&copier.consumer_config())?,
+            progress: CopyProgress::default(),
+            copier,
+        })
+    }
+
+    /// Informs the engine of the progress, and returns why the remaining records wait.
+    fn sample(&mut self) -> anyhow::Result<SourceDelay> {
+        for client in [&self.uncommitted, &self.committed] {
+            kafka::native::serve_logs(client.client());
+        }
+        let topic = SourceTopic::describe(&self.uncommitted, &self.copier.from)?;
+        if topic.id != self.progress.topic_id {
+            self.progress.topic_id.clone_from(&topic.id);
+            self.progress.partitions.clear();
+        }
+        let copied = topic.committed(&self.uncommitted)?;
+        let asked_ms = now_ms();
+        let ends = topic.ends(&self.uncommitted)?;
+        self.progress.add(&copied, &ends, asked_ms..now_ms())?;
+        if let Some(until_ms) = self.progress.copied_until_ms() {
+            self.copier.cluster.query.set_copied_until(until_ms);
+            self.copier.cluster.source.set_copied_until(until_ms);
+        }
+        let mut held = self.progress.behind(asked_ms - EXPLAINED_AFTER_MS);
+        if !held.is_empty() {
+            let stable = topic.ends(&self.committed)?;
+            held.retain(|at| stable.get(at) <= copied.get(at) && stable.get(at) < ends.get(at));
+        }
+        Ok(match held.is_empty() {
+            true => SourceDelay::Backlog,
+            false => SourceDelay::OpenTransaction(held),
+        })
     }
 }
 
 impl TopicCopier {
-    /// Keeps the engine informed of the copier's progress.
+    /// Keeps the engine and the health checks informed of the copier's progress.
     pub(super) async fn watch_progress(&self) -> Infallible {
-        let mut samples = Samples::default();
-        let mut client = None;
+        let mut watcher = None;
         let mut is_failing = false;
         loop {
-            match self.sample(&mut client, &mut samples).await {
-                Ok(()) => is_failing = false,
-                Err(_) if is_failing => {}
-                Err(error) => {
-                    is_failing = true;
-                    let error = kafka::explain(&error);
+            let sampled = self.sample(&mut watcher).await;
+            let was_failing = std::mem::replace(&mut is_failing, sampled.is_err());
+            let delay = sampled.unwrap_or_else(|error| {
+                let error = kafka::explain(&error);
+                if !was_failing {
                     tracing::warn!(
                         error,
                         topic = self.from,
                         "cannot find out how far the source topic was copied, retrying"
                     );
                 }
-            }
+                SourceDelay::Unknown(error)
+            });
+            self.cluster.source.set_delay(delay, now_ms());
             tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
     }
 
-    async fn sample(
-        &self,
-        client: &mut Option<Arc<kafka::Consumer>>,
-        samples: &mut Samples,
-    ) -> anyhow::Result<()> {
-        let consumer = match client {
-            Some(consumer) => Arc::clone(consumer),
-            None => Arc::clone(client.insert(Arc::new(kafka::create(&self.consumer_config())?))),
+    /// Lends the watcher in `slot` to a thread for one sample. Creates the watcher if there is none.
+    async fn sample(&self, slot: &mut Option<ProgressWatcher>) -> anyhow::Result<SourceDelay> {
+        let mut watcher = match slot.take() {
+            Some(watcher) => watcher,
+            None => ProgressWatcher::new(self.clone())?,
         };
-        let name = self.from.clone();
-        let at_ms = now_ms();
-        let ask = move || {
-            // Takes the errors and logs of the client, which would pile up otherwise.
-            while consumer.poll(Duration::ZERO).is_some() {}
-            let topic = SourceTopic::describe(&consumer, &name)?;
-            anyhow::Ok((topic.ends(&consumer)?, topic.committed(&consumer)?))
-        };
-        let (ends, copied) = tokio::task::spawn_blocking(ask).await??;
-        samples.add(at_ms, ends);
-        if let Some(until_ms) = samples.remove_copied(&copied) {
-            self.cluster.query.set_copied_until(until_ms);
-        }
-        Ok(())
+        let sample = move || (watcher.sample(), watcher);
+        let (delay, watcher) = tokio::task::spawn_blocking(sample).await?;
+        *slot = Some(watcher);
+        delay
     }
 }
 
 #[test]
-fn the_topic_is_copied_until_the_last_sample_whose_ends_were_reached() {
+fn the_topic_is_copied_until_the_last_sample_that_all_partitions_have_reached() {
     let offsets = |all: [i64; 2]| (0..).zip(all).collect::<Offsets>();
-    let mut samples = Samples::default();
-    for (at_ms, ends) in [(1, [5, 0]), (2, [9, 0]), (3, [9, 4])] {
-        samples.add(at_ms, offsets(ends));
+    let mut progress = CopyProgress::default();
+    for (at_ms, copied, ends, expected) in [
+        (1, [0, 0], [5, 0], None),
+        (2, [5, 0], [9, 0], Some(1)),
+        (3, [9, 0], [9, 4], Some(2)),
+        (4, [9, 3], [9, 4], Some(2)),
+        (5, [9, 4], [9, 4], Some(5)),
+    ] {
+        let added = progress.add(&offsets(copied), &offsets(ends), at_ms..at_ms);
+        added.unwrap();
+        assert_eq!(progress.copied_until_ms(), expected, "at {at_ms}");
     }
-    assert_eq!(samples.remove_copied(&Offsets::new()), None);
-    assert_eq!(samples.remove_copied(&offsets([9, 3])), Some(2));
-    assert_eq!(samples.remove_copied(&offsets([9, 3])), None);
-    for at_ms in 4..1_000 {
-        samples.add(at_ms, offsets([at_ms * 10, 4]));
-    }
-    assert_eq!(samples.0.len(), MAX_SAMPLES);
-    // The topic was created again.
-    samples.add(1_000, offsets([0, 0]));
-    assert_eq!(samples.remove_copied(&Offsets::new()), Some(1_000));
+    // The log was truncated, so its last records may be new ones.
+    let added = progress.add(&offsets([9, 4]), &offsets([7, 4]), 6..6);
+    assert!(added.is_err());
+    assert_eq!(progress.copied_until_ms(), Some(5));
 }

@@ -1,13 +1,20 @@
-//! Asks the brokers about the source topic.
+//! Asks the brokers about topics. All functions block.
 
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use common::kafka::topics::topic_id_text;
-use common::kafka::{self, access};
-use rdkafka::{Offset, TopicPartitionList, consumer::Consumer as _};
+use common::kafka::{self, KafkaContext, access, topics::topic_id_text};
+use rdkafka::{
+    ClientConfig, Offset, TopicPartitionList,
+    admin::{AdminClient, AdminOptions, ResourceSpecifier},
+    consumer::Consumer as _,
+};
+use tokio::runtime::Handle;
 
 use super::REQUEST_TIMEOUT;
+
+/// Kafka's default of `max.message.bytes`.
+const USUAL_MESSAGE_BYTES: usize = 1_048_588;
 
 /// The next offset of each partition.
 pub(super) type Offsets = BTreeMap<i32, i64>;
@@ -39,6 +46,13 @@ impl SourceTopic {
         })
     }
 
+    /// Was the topic recreated, or has it more partitions now?
+    pub(super) fn has_changed(&self, consumer: &kafka::Consumer) -> anyhow::Result<bool> {
+        // This takes the logs of the client, which would pile up otherwise.
+        kafka::native::serve_logs(consumer.client());
+        Ok(Self::describe(consumer, &self.name)? != *self)
+    }
+
     /// The offsets that the group of `consumer` has committed.
     pub(super) fn committed(&self, consumer: &kafka::Consumer) -> anyhow::Result<Offsets> {
         let all = self.all_at(Offset::Invalid)?;
@@ -47,14 +61,23 @@ impl SourceTopic {
         ))
     }
 
-    /// The offset after the last committed record of each partition.
+    /// The offset of the oldest record of each partition.
+    pub(super) fn beginnings(&self, consumer: &kafka::Consumer) -> anyhow::Result<Offsets> {
+        self.look_up_all(consumer, Offset::Beginning)
+    }
+
+    /// The end of each partition. The isolation level of `consumer` decides whether it includes open transactions.
     pub(super) fn ends(&self, consumer: &kafka::Consumer) -> anyhow::Result<Offsets> {
-        let ends = self.look_up(consumer, Offset::End)?;
+        self.look_up_all(consumer, Offset::End)
+    }
+
+    fn look_up_all(&self, consumer: &kafka::Consumer, time: Offset) -> anyhow::Result<Offsets> {
+        let offsets = self.look_up(consumer, time)?;
         ensure!(
-            ends.len() == usize::try_from(self.partitions)?,
+            offsets.len() == usize::try_from(self.partitions)?,
             "a partition of the topic has no leader"
         );
-        Ok(ends)
+        Ok(offsets)
     }
 
     /// The offset of the first record from `since_ms` on, for each partition that has one.
@@ -89,6 +112,20 @@ impl SourceTopic {
         }
         Ok(list)
     }
+}
+
+/// The size of the largest batch of records that `topic` accepts; Kafka's default if the brokers do not return the setting.
+pub(super) fn max_message_bytes(client: &ClientConfig, topic: &str) -> anyhow::Result<usize> {
+    let admin: AdminClient<KafkaContext> = kafka::create(client)?;
+    let options = AdminOptions::new().request_timeout(Some(REQUEST_TIMEOUT));
+    let resources = [ResourceSpecifier::Topic(topic)];
+    let described = Handle::current().block_on(admin.describe_configs(&resources, &options))?;
+    let limit = described.iter().flatten().find_map(|settings| {
+        let text = settings.get("max.message.bytes")?.value.as_ref()?;
+        text.parse().ok()
+    });
+    let limit = limit.unwrap_or(USUAL_MESSAGE_BYTES);
+    Ok(limit.min(kafka::LARGEST_RECORD_BYTES))
 }
 
 pub(super) fn known_offsets(list: &TopicPartitionList) -> Offsets {

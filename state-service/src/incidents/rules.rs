@@ -161,10 +161,14 @@ impl<S: Scenario> RuleFlags<S> {
         as_ms(self.max_validity)
     }
 
-    /// A processor for past records. It accepts all times, because the dead letters say what the service has refused.
-    pub(crate) fn processor(&self, codecs: &Arc<Codecs<S>>) -> ScenarioProcessor<S> {
+    /// A processor for past records. `max_skew` is that of the service.
+    pub(crate) fn processor(
+        &self,
+        codecs: &Arc<Codecs<S>>,
+        max_skew: Duration,
+    ) -> ScenarioProcessor<S> {
         let scenario = Arc::new(S::new(self.scenario.clone()));
-        let processor = ScenarioProcessor::new(scenario, Arc::clone(codecs), i64::MAX);
+        let processor = ScenarioProcessor::new(scenario, Arc::clone(codecs), as_ms(max_skew));
         self.apply_to(processor).without_warnings()
     }
 

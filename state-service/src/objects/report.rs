@@ -218,13 +218,8 @@ impl ObjectService {
                 "the report is about {object:?}, not {id:?}"
             )));
         }
-        check_time(
-            agent,
-            observed_at_ms,
-            origin.arrived_ms,
-            self.max_ahead_ms(),
-        )
-        .map_err(|rejected| ObjectError::Invalid(rejected.detail))?;
+        check_time(agent, observed_at_ms, now_ms(), self.max_ahead_ms())
+            .map_err(|rejected| ObjectError::Invalid(rejected.detail))?;
         self.writer.check_size(&report.value)?;
         let age_ms = now_ms().saturating_sub(observed_at_ms);
         report.warning = match report.check.valid_until_ms {

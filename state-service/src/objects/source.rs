@@ -1,9 +1,11 @@
 //! Reads a record of a scenario's source topic: a report in Avro, or in JSON as an agent would send it by HTTP.
 
+use std::sync::Arc;
+
 use common::{
-    avro::{recording, registry, wire},
+    avro::{Schema, recording, wire},
     kafka::{record::TopicRecord, tick},
-    process::panics,
+    process::{panics, time::now_ms},
     schema::CheckFields,
 };
 use engine::{
@@ -11,7 +13,6 @@ use engine::{
     service::{Reason, Rejected},
     voting::processor::check_time,
 };
-use tokio::runtime::Handle;
 
 use super::{ObjectError, ObjectService, fields::Fields, report::ReportOrigin};
 
@@ -20,8 +21,8 @@ pub(crate) const COMMAND_PREFIX: &str = "sharedstate.command.";
 
 pub(crate) enum SourceContent {
     Report(SourceReport),
-    /// The topic belongs to another application, and this is a command or a tick for that one.
-    Command,
+    /// A tombstone, or a command or a tick of the application to which the topic belongs.
+    Nothing,
     Invalid(Rejected),
 }
 
@@ -36,16 +37,18 @@ pub(crate) struct SourceReport {
 }
 
 impl ObjectService {
-    /// Blocks while a schema is looked up. Fails if another attempt can have a different result.
+    /// `schema` is the registry's answer for the frame of the value, if that has one. A report in JSON counts as having arrived at
+    /// `written_ms`. Fails if another attempt can have a different result.
     pub(crate) fn read_source_record(
         &self,
         record: &TopicRecord,
-        now_ms: i64,
+        schema: Option<&Result<Arc<Schema>, String>>,
+        written_ms: i64,
     ) -> anyhow::Result<SourceContent> {
         let read = panics::catch(|| {
-            Ok(match self.content_of(record, now_ms)? {
+            Ok(match self.content_of(record, schema, written_ms)? {
                 SourceContent::Report(report) => {
-                    let admitted = self.admit(report, now_ms);
+                    let admitted = self.admit(report);
                     admitted.map_or_else(SourceContent::Invalid, SourceContent::Report)
                 }
                 other => other,
@@ -69,34 +72,33 @@ impl ObjectService {
         read().unwrap_or_default()
     }
 
-    fn content_of(&self, record: &TopicRecord, now_ms: i64) -> anyhow::Result<SourceContent> {
+    fn content_of(
+        &self,
+        record: &TopicRecord,
+        schema: Option<&Result<Arc<Schema>, String>>,
+        written_ms: i64,
+    ) -> anyhow::Result<SourceContent> {
         let Some(value) = &record.value else {
-            return Ok(invalid(Reason::Truncated, "the record has no value"));
+            return Ok(SourceContent::Nothing);
         };
         if let Err(why) = self.writer.check_size(value) {
             return Ok(invalid(Reason::TooLarge, why));
         }
-        match value.first() {
-            Some(&wire::MAGIC) => self.read_avro(value),
-            _ if record.key.as_deref() == Some(tick::KEY) => Ok(SourceContent::Command),
-            _ => self.read_json(value, record, now_ms),
-        }
+        Ok(match (wire::split(value), schema) {
+            (Ok((_, datum)), Some(Ok(writer))) => self.read_avro(value, writer, datum),
+            (_, Some(Err(why))) => invalid(Reason::UnknownSchema, why),
+            (Err(why), _) if value.first() == Some(&wire::MAGIC) => invalid(Reason::Truncated, why),
+            _ if record.key.as_deref() == Some(tick::KEY) => SourceContent::Nothing,
+            _ => self.read_json(value, record.offset, written_ms)?,
+        })
     }
 
-    fn read_avro(&self, value: &[u8]) -> anyhow::Result<SourceContent> {
-        let (id, datum) = match wire::split(value) {
-            Ok(parts) => parts,
-            Err(why) => return Ok(invalid(Reason::Truncated, why)),
-        };
-        let writer = match registry::resolve_blocking(&self.registry, &Handle::current(), id)? {
-            Ok(writer) => writer,
-            Err(why) => return Ok(invalid(Reason::UnknownSchema, why)),
-        };
+    fn read_avro(&self, value: &[u8], writer: &Schema, datum: &[u8]) -> SourceContent {
         if writer.name.starts_with(COMMAND_PREFIX) {
-            return Ok(SourceContent::Command);
+            return SourceContent::Nothing;
         }
         let (writer, datum) = writer.branch(datum);
-        Ok(match self.scenario.identify_report(writer, datum) {
+        match self.scenario.identify_report(writer, datum) {
             Ok((object, agent, observed_at_ms)) => SourceContent::Report(SourceReport {
                 object,
                 agent,
@@ -104,16 +106,15 @@ impl ObjectService {
                 value: value.to_vec(),
             }),
             Err(why) => SourceContent::Invalid(why),
-        })
+        }
     }
 
-    /// The record's timestamp takes the place of a request's arrival. Fields that the scenario does not have are ignored, as
-    /// they are in Avro.
+    /// Fields that the scenario does not have are ignored, as they are in Avro.
     fn read_json(
         &self,
         value: &[u8],
-        record: &TopicRecord,
-        now_ms: i64,
+        offset: i64,
+        written_ms: i64,
     ) -> anyhow::Result<SourceContent> {
         let Some(fields) = json_fields(value) else {
             let why = "the value is neither Avro in the Confluent wire format nor a JSON object";
@@ -124,9 +125,9 @@ impl ObjectService {
             login: None,
             is_strict: false,
             has_bad_bytes: str::from_utf8(value).is_err(),
-            arrived_ms: record.timestamp_ms.unwrap_or(now_ms).min(now_ms),
+            arrived_ms: written_ms,
             // Of two reports from the same millisecond, the later one nearly always wins.
-            index: usize::try_from(record.offset % 1_000)?,
+            index: usize::try_from(offset % 1_000)?,
         };
         match self.check_report(fields, &origin) {
             Ok(report) => Ok(SourceContent::Report(SourceReport {
@@ -142,7 +143,7 @@ impl ObjectService {
     }
 
     /// Makes the checks of the processor that need no state, so that a dead letter names the original record.
-    fn admit(&self, mut report: SourceReport, now_ms: i64) -> Result<SourceReport, Rejected> {
+    fn admit(&self, mut report: SourceReport) -> Result<SourceReport, Rejected> {
         let check_id = |id: &str| {
             let checked = check_key(Some(id.as_bytes()), self.max_object_id_bytes);
             checked
@@ -158,7 +159,7 @@ impl ObjectService {
         check_time(
             &report.agent,
             report.observed_at_ms,
-            now_ms,
+            now_ms(),
             self.max_ahead_ms(),
         )?;
         Ok(report)

@@ -2,7 +2,7 @@
 //! need no running instance.
 
 use std::{
-    collections::HashSet,
+    collections::HashMap,
     path::PathBuf,
     process::ExitCode,
     sync::{Arc, Once},
@@ -24,7 +24,7 @@ use common::{
     process::{logging, output},
     schema::{DEAD_LETTER, DeadLetter},
 };
-use engine::runtime::kafka::fetch::SourceRecord;
+use engine::{runtime::kafka::fetch::SourceRecord, service::Reason};
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 
@@ -200,7 +200,7 @@ impl OfflineApp {
         since_ms: i64,
         wanted: impl Fn(&DeadLetter) -> bool,
     ) -> anyhow::Result<RejectedRecords> {
-        let (decoder, mut found) = (Decoder::new(DEAD_LETTER)?, HashSet::new());
+        let (decoder, mut found) = (Decoder::new(DEAD_LETTER)?, HashMap::new());
         self.open(&self.names.dead_letters)?
             .read(since_ms, |record| {
                 let letter = self
@@ -209,7 +209,10 @@ impl OfflineApp {
                     .filter(&wanted);
                 found.extend(letter.map(|letter| {
                     let content = fingerprint(letter.key.as_deref(), letter.value.as_deref());
-                    (letter.partition.unsigned_abs(), letter.offset, content)
+                    let place = (letter.partition.unsigned_abs(), letter.offset, content);
+                    let mut reasons = Reason::ALL.into_iter();
+                    let reason = reasons.find(|reason| reason.name() == letter.reason);
+                    (place, reason.unwrap_or(Reason::Refused))
                 }));
                 Ok(())
             })?;
@@ -228,16 +231,16 @@ impl OfflineApp {
 }
 
 /// Records that have become dead letters. Their offsets alone would name other records in a copy of the topic.
-pub(crate) struct RejectedRecords(HashSet<(u32, i64, u64)>);
+pub(crate) struct RejectedRecords(HashMap<(u32, i64, u64), Reason>);
 
 impl RejectedRecords {
-    pub(crate) fn has(&self, partition: u32, record: &SourceRecord<'_>) -> bool {
-        !self.0.is_empty()
-            && (self.0).contains(&(
-                partition,
-                record.offset,
-                fingerprint(record.key, record.value),
-            ))
+    /// `None` if the record has no dead letter.
+    pub(crate) fn reason_of(&self, partition: u32, record: &SourceRecord<'_>) -> Option<Reason> {
+        if self.0.is_empty() {
+            return None;
+        }
+        let content = fingerprint(record.key, record.value);
+        self.0.get(&(partition, record.offset, content)).copied()
     }
 }
 

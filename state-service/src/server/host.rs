@@ -336,7 +336,8 @@ impl<A: Send + Sync + 'static> Host<A> {
                 instance.stop().await.and(Err(ambiguous))
             }
             () = work(instance.query()) => Ok(()),
-            () = cluster.peers.watch(&cluster.client, &cluster.query) => Ok(()),
+            () = cluster.peers.watch(&cluster.client, &cluster.query, &cluster.source) => Ok(()),
+            () = cluster.watch_forwarding() => Ok(()),
             ended = instance.ended() => ended,
             () = self.stopping.cancelled() => {
                 // The only instance must answer its clients itself. So finish their requests before it stops.

@@ -29,6 +29,7 @@ use crate::{
     api::{context::ScenarioApp, routes},
     cluster::Cluster,
     config::{Common, Config},
+    copier::ForScenario,
     incidents::{IncidentService, archive::IncidentArchive, repair, rule_set::RuleSet, rules},
     objects::{ObjectService, legacy, scenario::AnyScenario, writer::ReportsWriter},
     watch::feed::{OutputDecoder, TransitionFeed},
@@ -126,15 +127,7 @@ async fn prepare(
         cluster.peers.set_rules(rules_id);
     }
 
-    let copier = source.map(|source| {
-        source.into_copier(
-            host,
-            registry,
-            Arc::clone(&cluster),
-            layout.partitions,
-            dead_letters,
-        )
-    });
+    let partitions = layout.partitions;
     let parts = AppParts {
         common: &host.settings,
         application_id: &host.application_id,
@@ -145,9 +138,14 @@ async fn prepare(
     };
     let app = parts.into_app(Arc::clone(&cluster), layout, Arc::clone(&host.senders))?;
     start_duties(&app, host, tasks);
-    if let Some(copier) = copier {
-        let objects = Arc::clone(&app.objects);
-        tasks.spawn(async move { match copier.run_for_scenario(objects).await {} });
+    if let Some(source) = source {
+        let meaning = ForScenario {
+            objects: Arc::clone(&app.objects),
+            partitions,
+        };
+        let cluster = Arc::clone(&cluster);
+        let copier = source.into_copier(host, registry, cluster, meaning, dead_letters);
+        tasks.spawn(async move { match copier.run().await {} });
     }
     host.started(&cluster, Arc::new(app));
     Ok((instance, cluster))

@@ -150,7 +150,6 @@ pub(crate) struct TypedFactory<S: Scenario> {
     rules: Arc<RuleFlags<S>>,
     max_skew_ms: i64,
     checks_signatures: bool,
-    has_source_topic: bool,
 }
 
 impl<S: Scenario> TypedFactory<S> {
@@ -160,7 +159,6 @@ impl<S: Scenario> TypedFactory<S> {
             rules: Arc::new(config.rules.clone()),
             max_skew_ms: as_ms(config.max_skew),
             checks_signatures: config.signing_keys.is_some(),
-            has_source_topic: config.other_source_topic().is_some(),
         }
     }
 
@@ -174,7 +172,6 @@ impl<S: Scenario> TypedFactory<S> {
         let codecs = codecs(schemas)?;
         let rules = Arc::clone(&self.rules);
         let max_skew_ms = self.max_skew_ms;
-        let has_source_topic = self.has_source_topic;
         let keys = self.checks_signatures.then(|| Arc::clone(&shared.keys));
         Ok(Arc::new(move |_| {
             let processor =
@@ -185,7 +182,6 @@ impl<S: Scenario> TypedFactory<S> {
                 .with_activity(Arc::clone(&shared.activity))
                 .with_signatures(keys.clone())
                 .with_signed_commands(Arc::clone(&shared.keys))
-                .with_source_topic(has_source_topic)
         }))
     }
 }

@@ -22,7 +22,7 @@ use crate::{
     api::{context::ValueApp, values},
     cluster::Cluster,
     config::Common,
-    copier::TopicCopier,
+    copier::{ForService, TopicCopier},
     objects::{values::ValueService, writer::ReportsWriter},
     watch::feed::{OutputDecoder, TransitionFeed},
 };
@@ -84,19 +84,18 @@ async fn prepare<S: Service>(
     let check = signature_check(Arc::clone(&host.keys));
     let factory =
         Arc::new(move |_| HostedService::<S>::new(&settings, encoder.clone(), Arc::clone(&check)));
-    let launcher = Launcher::new(factory);
+    let launcher = Launcher::new(factory).awaiting_copies(source.is_some());
     let started = host.start(identity, &layout, &registry, dead_letters.clone(), launcher);
     let (instance, cluster) = started.await?;
     if let Some(source) = source {
         let cluster = Arc::clone(&cluster);
+        let meaning = ForService {
+            partitions: layout.partitions,
+            max_record_bytes: application.max_record_bytes,
+            takes_tombstones: S::RAW_RECORDS,
+        };
         copier.get_or_init(|| {
-            source.into_copier(
-                host,
-                registry.clone(),
-                cluster,
-                layout.partitions,
-                dead_letters,
-            )
+            source.into_copier(host, registry.clone(), cluster, meaning, dead_letters)
         });
     }
     let (reports, states) = (names.reports.clone(), names.states.clone());

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use common::{
     avro::{Encoder, registry::Registry},
     kafka::topics,
+    process::time::now_ms,
     schema::{self, DeadLetter},
 };
 use engine::runtime::task::source_position::SourcePosition;
@@ -12,7 +13,7 @@ use engine::runtime::task::source_position::SourcePosition;
 use super::host::Host;
 use crate::{
     cluster::Cluster,
-    copier::{TopicCopier, name_of_copier},
+    copier::{Meaning, TopicCopier, name_of_copier},
 };
 
 /// A source topic that exists, before the instance has started.
@@ -43,25 +44,25 @@ impl FoundSource {
         Ok(Self { topic, positions })
     }
 
-    /// `partitions` is the number of partitions of the application's state.
+    /// From now on, the health checks of `cluster` expect the copier to run.
     pub(crate) fn into_copier<A>(
         self,
         host: &Host<A>,
         registry: Registry,
         cluster: Arc<Cluster>,
-        partitions: u32,
+        meaning: impl Meaning + 'static,
         dead_letters: Encoder<DeadLetter>,
     ) -> TopicCopier {
+        let limit = host.settings.application.open_transaction_limit;
+        cluster.source.start(&self.topic, limit, now_ms());
         TopicCopier {
             kafka: host.settings.kafka.clone(),
             registry,
             cluster,
-            objects: None,
+            meaning: Arc::new(meaning),
             name: name_of_copier(&host.application_id),
             from: self.topic,
             names: host.names.clone(),
-            partitions,
-            max_record_bytes: host.settings.application.max_record_bytes,
             positions: self.positions,
             dead_letters,
         }

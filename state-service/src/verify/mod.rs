@@ -34,6 +34,9 @@ mod topics;
 
 use summary::VerifySummary;
 
+/// The clocks of brokers and instances may always differ by this time, in ms.
+const MIN_SKEW_MS: i64 = 10_000;
+
 /// Was every verdict right? Recomputes the published states and incidents from the reports, and lists each difference
 ///
 /// The rules are read from the incidents topic, where each instance records them. Flags such as --quorum apply only if the rules
@@ -52,7 +55,7 @@ struct VerifyConfig<S: Scenario> {
     /// Has no effect: expiries are checked to the millisecond
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
     tolerance: Duration,
-    /// How far the clocks of brokers and instances may differ
+    /// As in the service. The clocks of brokers and instances may also differ by this time, or by 10s
     #[arg(long, env = "MAX_SKEW", value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
     max_skew: Duration,
     /// Check this copy of the states topic; it must have the same partitions and timestamps
@@ -101,7 +104,7 @@ pub(crate) fn main<S: Scenario>(args: Vec<OsString>) -> ExitCode {
                 incidents: config.incidents_topic.as_ref().unwrap_or(&names.incidents),
                 scope: ComparisonScope {
                     since_ms: config.since,
-                    skew_ms: as_ms(config.max_skew).min(u32::MAX.into()),
+                    skew_ms: as_ms(config.max_skew).clamp(MIN_SKEW_MS, u32::MAX.into()),
                 },
             };
             check.run(&mut summary)?;
@@ -120,6 +123,7 @@ struct KnownRules<'c, S: Scenario> {
     /// The rules of the command, with their fingerprint.
     own: (RulesId, &'c RuleFlags<S>),
     codecs: Arc<Codecs<S>>,
+    max_skew: Duration,
 }
 
 impl<S: Scenario> KnownRules<'_, S> {
@@ -130,7 +134,7 @@ impl<S: Scenario> KnownRules<'_, S> {
             self.archived
                 .get(&id.spelling)
                 .or(own)?
-                .processor(&self.codecs),
+                .processor(&self.codecs, self.max_skew),
         )
     }
 }
@@ -211,6 +215,7 @@ fn known_rules<'c, S: Scenario>(
     let codecs =
         Codecs::new(encoder(schema::STATE)?)?.with_archive(encoder(schema::INCIDENT_EVENT)?);
     Ok(KnownRules {
+        max_skew: config.max_skew,
         archived,
         latest_id: (starts.last()).map_or(0, |last| last.rules.spelling()),
         own: (own_id, &config.rules),

@@ -11,9 +11,10 @@ use common::{
 use engine::{
     runtime::{
         store::memory::MemoryPool,
-        task::{ORIGINAL_TIME, Schemas, TaskSettings, intake::RecordLimits, rules_id::RulesId},
+        task::{Original, Schemas, TaskSettings, intake::RecordLimits, rules_id::RulesId},
     },
     scenario::Scenario,
+    service::Reason,
     voting::{
         audit::{
             changelog::{ChangelogReplay, ReplayInput, ReplayedPartition, source_record},
@@ -64,8 +65,8 @@ struct Reports<'c, S: Scenario> {
     partition: u32,
     /// A record that was read, but belongs to a later commit.
     ahead: Option<TopicRecord>,
-    /// Was the last record that was read forwarded?
-    is_copy: bool,
+    /// Set if the last record that was read is a copy.
+    original: Option<Original>,
     rejected: RejectedRecords,
     pace: RateLimiter,
     /// Number of records that were read from this topic and from the changelog.
@@ -90,11 +91,11 @@ impl<S: Scenario> ReplayInput<S> for Reports<'_, S> {
         Ok(offset >= kept.start)
     }
 
-    fn next_before(&mut self, end: i64) -> anyhow::Result<Option<(TopicRecord, bool)>> {
+    fn next_before(&mut self, end: i64) -> anyhow::Result<Option<(TopicRecord, Option<Reason>)>> {
         if self.ahead.is_none() {
             let next = self.topic.reader.next_message(|message| {
-                self.is_copy =
-                    kafka::native::last_header(message, ORIGINAL_TIME.to_str()?).is_some();
+                self.original =
+                    Original::of(|name| kafka::native::last_header(message, name.to_str().ok()?));
                 TopicRecord::framed(message, &self.check.application.registry)
             });
             self.ahead = next?.transpose()?;
@@ -105,12 +106,12 @@ impl<S: Scenario> ReplayInput<S> for Reports<'_, S> {
         let source = source_record(&record);
         self.reports += u64::from(!is_tick(&source));
         self.count();
-        let is_refused = self.rejected.has(self.partition, &source);
-        Ok(Some((record, is_refused)))
+        let refusal = self.rejected.reason_of(self.partition, &source);
+        Ok(Some((record, refusal)))
     }
 
-    fn is_copy(&self) -> bool {
-        self.is_copy
+    fn original(&self) -> Option<Original> {
+        self.original
     }
 
     fn processor(&self, rules_id: u64) -> Option<ScenarioProcessor<S>> {
@@ -181,7 +182,7 @@ impl<S: Scenario> ApplicationCheck<'_, S> {
             topic,
             partition: 0,
             ahead: None,
-            is_copy: false,
+            original: None,
             rejected: self.application.rejected(0, |_| true)?,
             pace: (self.application).pace(recent + changelog.as_ref().map_or(0, OpenTopic::len)),
             read: 0,

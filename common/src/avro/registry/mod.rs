@@ -28,7 +28,7 @@ use serde::Serialize;
 use tokio::sync::watch;
 
 use crate::{
-    avro::{Encoder, Schema},
+    avro::{Encoder, Schema, wire::SchemaRef},
     process::config::secret::{self, Secret, without_login},
 };
 
@@ -153,7 +153,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The registry can have several nodes. Each of them learns of a new schema within this time.
 pub const PROPAGATION_DELAY: Duration = Duration::from_secs(5);
 
-/// Schema ids and GUIDs that the registry does not know, with the times when it first and last said so.
+/// Schema ids and GUIDs that the registry has not returned, with the times of their first and last use.
 #[derive(Debug, Default)]
 struct UnknownIds(HashMap<u128, (Instant, Instant)>);
 
@@ -166,10 +166,15 @@ impl UnknownIds {
     /// schema.
     const FORGOTTEN_AFTER: Duration = Duration::from_mins(10);
 
-    /// Notes that the registry does not know `id`. Returns `true` if it first said so at least [`PROPAGATION_DELAY`] ago:
+    /// Notes that the registry does not know `id`. Returns `true` if the id has been in use for [`PROPAGATION_DELAY`]:
     /// then no node will learn of the schema any more.
     fn is_final(&mut self, id: u128, now: Instant) -> bool {
-        if self.0.len() >= Self::MANY {
+        now.duration_since(*self.first_use(id, now)) >= PROPAGATION_DELAY
+    }
+
+    /// Notes that `id` is in use `now`, and returns since when it is.
+    fn first_use(&mut self, id: u128, now: Instant) -> &mut Instant {
+        if self.0.len() >= Self::MANY && !self.0.contains_key(&id) {
             self.0
                 .retain(|_, (first, _)| now.duration_since(*first) < PROPAGATION_DELAY);
         }
@@ -178,7 +183,7 @@ impl UnknownIds {
             *first = now;
         }
         *last = now;
-        now.duration_since(*first) >= PROPAGATION_DELAY
+        first
     }
 }
 
@@ -345,6 +350,21 @@ impl Registry {
     #[must_use]
     pub fn known(&self, id: u32) -> Option<Arc<Schema>> {
         self.known.read().get(&id).cloned()
+    }
+
+    /// Notes that a record with this `schema` has existed for `age`. That time counts towards [`PROPAGATION_DELAY`], so a
+    /// reader of a backlog does not wait anew for each unknown schema. Sends no request.
+    pub fn note_use(&self, schema: SchemaRef, age: Duration) {
+        let id = match schema {
+            SchemaRef::Id(id) if self.known(id).is_none() => id.into(),
+            SchemaRef::Guid(guid) if self.known_guid(guid).is_none() => guid,
+            _ => return,
+        };
+        let now = Instant::now();
+        let written = now.checked_sub(age.min(PROPAGATION_DELAY)).unwrap_or(now);
+        let mut missing = self.missing.lock();
+        let first = missing.first_use(id, now);
+        *first = written.min(*first);
     }
 
     /// Returns the schema with this id, from the cache or from the registry.

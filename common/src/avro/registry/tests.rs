@@ -153,6 +153,17 @@ async fn a_schema_that_is_not_known_yet_is_asked_for_again() {
 }
 
 #[tokio::test]
+async fn the_schema_of_an_old_record_is_not_waited_for() {
+    let registry = registry(&format!("http://{}", serve(|_| not_found())));
+    for (id, age, expected) in [(7, Duration::ZERO, false), (8, PROPAGATION_DELAY, true)] {
+        registry.note_use(SchemaRef::Id(id), age);
+        let error = registry.resolve(id).await.unwrap_err();
+        let is_final = matches!(error, RegistryError::Unknown { .. });
+        assert_eq!(is_final, expected, "{error}");
+    }
+}
+
+#[tokio::test]
 async fn a_missing_schema_is_final_only_if_the_registry_says_so() {
     let error_page = || (NOT_FOUND, json!("page not found"));
     let registry_itself = serve(|_| not_found());

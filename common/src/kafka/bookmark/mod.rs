@@ -8,9 +8,11 @@ mod reader;
 use std::ops::Range;
 
 use anyhow::Result;
+use rdkafka::{Message as _, message::BorrowedMessage};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::{native, tick};
 pub use reader::PartitionReader;
 
 /// What identifies a record that was read.
@@ -29,6 +31,18 @@ pub struct Bookmark {
 }
 
 impl Bookmark {
+    /// The bookmark of `message`, which was read at `read_at_ms`.
+    #[must_use]
+    pub fn of(message: &BorrowedMessage<'_>, read_at_ms: i64) -> Self {
+        Self {
+            offset: message.offset(),
+            leader_epoch: native::leader_epoch(message),
+            timestamp_ms: message.timestamp().to_millis().unwrap_or(0),
+            read_at_ms,
+            hash: Self::hash(message.key(), tick::value_of(message)),
+        }
+    }
+
     /// The hash of a record's key and value.
     #[must_use]
     pub fn hash(key: Option<&[u8]>, value: Option<&[u8]>) -> u64 {

@@ -12,7 +12,7 @@ use rdkafka::{
 };
 
 use super::{Bookmark, PartitionLog};
-use crate::kafka::{self, tick};
+use crate::kafka;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -100,13 +100,7 @@ impl PartitionLog for PartitionReader {
                 Some(message) => message?,
             };
             self.next = Some(message.offset() + 1);
-            return Ok(Some(Bookmark {
-                offset: message.offset(),
-                leader_epoch: kafka::native::leader_epoch(&message),
-                timestamp_ms: message.timestamp().to_millis().unwrap_or(0),
-                read_at_ms: 0,
-                hash: Bookmark::hash(message.key(), tick::value_of(&message)),
-            }));
+            return Ok(Some(Bookmark::of(&message, 0)));
         }
         bail!("the brokers return no record at offset {offset}")
     }

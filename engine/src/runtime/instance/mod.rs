@@ -32,8 +32,8 @@ use crate::{
         threads::spawn_thread,
         worker::{
             ProcessorFactory, WorkerEvent,
+            copy_progress::CopyProgress,
             schedule::CommitWaiters,
-            time::CopiedUntil,
             watchdog::{self, Pulse},
         },
     },
@@ -166,7 +166,7 @@ impl Instance {
             lease: Lease::default(),
             layout: Arc::default(),
             complete: Arc::default(),
-            copied: CopiedUntil::new(options.awaits_copies),
+            copied: CopyProgress::new(options.awaits_copies),
             waiters: CommitWaiters::default(),
             states_id: query::TopicId::default(),
         };

@@ -26,9 +26,8 @@ use crate::runtime::{
     restore::RestoreProgress,
     store::Store,
     worker::{
-        commit::CommitBarrier,
-        schedule::CommitWaiters,
-        time::{CompleteTimes, CopiedUntil},
+        commit::CommitBarrier, copy_progress::CopyProgress, schedule::CommitWaiters,
+        time::CompleteTimes,
     },
 };
 
@@ -164,7 +163,7 @@ pub struct Query {
     pub(crate) lease: Lease,
     pub(crate) layout: Arc<AtomicU8>,
     pub(crate) complete: CompleteTimes,
-    pub(crate) copied: CopiedUntil,
+    pub(crate) copied: CopyProgress,
     pub(crate) waiters: CommitWaiters,
     pub(crate) states_id: TopicId,
 }
@@ -220,14 +219,31 @@ impl Query {
     #[must_use]
     pub fn complete_until_ms(&self, partition: u32) -> Option<i64> {
         let at_ms = self.complete.lock().get(&partition).copied();
-        let at_ms = at_ms.min(self.copied.get());
+        let at_ms = at_ms.min(self.copied.copied_ms());
         at_ms.filter(|_| self.tasks.read().contains_key(&partition))
     }
 
     /// Says up to which time the records of the source topic were copied, in ms since 1970. No partition is complete beyond
     /// that time. Only for an instance that [awaits copies](super::InstanceOptions::awaits_copies).
     pub fn set_copied_until(&self, at_ms: i64) {
-        self.copied.set(at_ms);
+        self.copied.set_copied(at_ms);
+    }
+
+    /// The time up to which the misplaced records of a partition have reached their own partitions, in ms since 1970.
+    #[must_use]
+    pub fn forwarded_until_ms(&self, partition: u32) -> Option<i64> {
+        self.copied.forwarded_ms(partition)
+    }
+
+    /// Sets [`Self::forwarded_until_ms`] for a partition of another instance.
+    pub fn set_forwarded_until(&self, partition: u32, at_ms: i64) {
+        self.copied.set_forwarded([(partition, at_ms)]);
+    }
+
+    /// When timers of this instance last waited for copies, in ms since 1970. They then depend on all partitions.
+    #[must_use]
+    pub fn awaited_copies_ms(&self) -> i64 {
+        self.copied.awaited_ms()
     }
 
     /// Waits until `task` has committed the source record at `offset`. During the wait, the task commits at every

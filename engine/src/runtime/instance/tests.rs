@@ -14,7 +14,7 @@ use super::{
 use crate::runtime::{
     store::{OBJECT_LAYOUT, Store},
     task::epoch::TaskEpoch,
-    worker::time::CopiedUntil,
+    worker::copy_progress::CopyProgress,
 };
 
 /// An instance whose cluster never changes. The test runs its task.
@@ -36,7 +36,7 @@ impl TestInstance {
             lease: Default::default(),
             layout: Arc::new(OBJECT_LAYOUT.into()),
             complete: Arc::new(parking_lot::Mutex::new([(0, i64::MAX)].into())),
-            copied: CopiedUntil::default(),
+            copied: CopyProgress::default(),
             waiters: Default::default(),
             states_id: Default::default(),
         };

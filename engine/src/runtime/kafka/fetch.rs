@@ -25,7 +25,7 @@ use smallvec::SmallVec;
 use crate::runtime::kafka::{
     LOOK_AHEAD,
     events::{EventQueue, NativeQueue},
-    headers::{Headers, ORIGINAL_TIME, RecordHeaders},
+    headers::{Headers, Original, RecordHeaders},
     offsets::kafka_partition,
 };
 
@@ -288,11 +288,12 @@ impl Batch<'_> {
         })
     }
 
-    /// For each message: has an instance forwarded or copied it?
-    pub fn copies(&self) -> impl Iterator<Item = bool> {
-        Messages(self.messages).each().map(|message| {
-            matches!(message.content(), Fetched::Record(..))
-                && message.header(ORIGINAL_TIME).is_some()
+    /// For each message: its original, if it is a copy.
+    pub fn originals(&self) -> impl Iterator<Item = Option<Original>> {
+        let each = Messages(self.messages).each();
+        each.map(|message| match message.content() {
+            Fetched::Record(..) => Original::of(|name| message.header(name)),
+            _ => None,
         })
     }
 

@@ -1,11 +1,16 @@
 //! The headers of a source record. They stay with it when it is forwarded or becomes a dead letter.
 
-use std::ffi::{CStr, CString};
+use std::{
+    ffi::{CStr, CString},
+    str::FromStr,
+};
 
 use common::avro::wire::{SCHEMA_HEADER, SOURCE_SCHEMA_HEADER, SchemaRef};
 
 /// The header with the timestamp of the record that was copied or forwarded, in ms since 1970, as decimal digits.
 pub const ORIGINAL_TIME: &CStr = c"shared-state.time";
+/// The header with the partition from which a report was forwarded, as decimal digits.
+pub(crate) const ORIGINAL_PARTITION: &CStr = c"shared-state.partition";
 /// The header with the key that a record had before it was forwarded under another one.
 pub(crate) const ORIGINAL_KEY: &CStr = c"shared-state.key";
 
@@ -43,9 +48,29 @@ impl RecordHeaders for Option<(&CStr, &[u8])> {
     }
 }
 
-/// The headers for a replay, which knows only whether a record is a copy.
-pub(crate) fn copy_mark(is_copy: bool) -> impl RecordHeaders {
-    is_copy.then_some((ORIGINAL_TIME, &b""[..]))
+/// What the headers of a copy say about its original. A copy is a record that an instance has forwarded from another partition,
+/// or copied from a source topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Original {
+    /// When it was written, in ms since 1970.
+    pub(crate) at_ms: i64,
+    /// The partition of the reports topic that has it; `None` for a source topic. Copies with the same one arrive in order.
+    pub(crate) partition: Option<u32>,
+}
+
+impl Original {
+    /// `header` finds a record's last header with a name. Returns `None` unless the record is a copy.
+    #[inline(always)]
+    pub fn of<'h>(header: impl Fn(&CStr) -> Option<&'h [u8]>) -> Option<Self> {
+        Some(Self {
+            at_ms: number(header(ORIGINAL_TIME)?)?,
+            partition: header(ORIGINAL_PARTITION).and_then(number),
+        })
+    }
+}
+
+fn number<T: FromStr>(digits: &[u8]) -> Option<T> {
+    str::from_utf8(digits).ok()?.parse().ok()
 }
 
 /// Names and values, in the order of the record. A name may be repeated.
@@ -85,6 +110,25 @@ impl Headers {
         if self.find(name).is_none() {
             self.0.insert(0, (name.to_owned(), value));
         }
+    }
+
+    /// Says where a copy comes from, unless an earlier copy has done so.
+    pub(crate) fn set_original(&mut self, original: Original) {
+        if self.find(ORIGINAL_TIME).is_none()
+            && let Some(partition) = original.partition
+        {
+            self.set_once(ORIGINAL_PARTITION, Some(partition.to_string().into()));
+        }
+        self.set_once(ORIGINAL_TIME, Some(original.at_ms.to_string().into()));
+    }
+
+    /// For a replay, which knows no other headers.
+    pub(crate) fn of_copy(original: Option<Original>) -> Self {
+        let mut headers = Self::default();
+        if let Some(original) = original {
+            headers.set_original(original);
+        }
+        headers
     }
 
     /// For a dead letter. Confluent's deserializers would take the source record's schema for that of the dead letter.

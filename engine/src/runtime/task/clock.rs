@@ -1,8 +1,10 @@
 //! The clock of a partition, which follows the timestamps of its records. This code is pure, and times are in ms since 1970.
 //!
 //! While a partition has timers, its owner writes a [`Tick`] to it at a fixed interval. So time passes on a quiet partition,
-//! and a long gap between two records shows an outage. A long gap between two ticks shows an *absence*: the service
-//! was away, and so has forwarded nothing.
+//! and a long gap between two records shows an outage.
+//!
+//! A copy takes effect at the time of its original, which is earlier than the clock. So each tick also says until when all
+//! copies have arrived. While copied votes count in a partition, its timers follow that time instead of the clock.
 
 use std::ops::Range;
 
@@ -28,6 +30,9 @@ pub(crate) struct Tick {
     pub(crate) issued_at_ms: i64,
     /// Does another tick follow within [`TICK_INTERVAL_MS`]?
     pub(crate) repeats: bool,
+    /// The copies of all records before this time precede the tick. `None` stands for the time of the tick.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) copied_until_ms: Option<i64>,
 }
 
 impl Tick {
@@ -68,9 +73,18 @@ pub(crate) struct LogClock {
     steady_since_ms: i64,
     /// The recent outages, the oldest first.
     outages: Vec<Range<i64>>,
-    /// The recent absences that have ended, the oldest first. The clock's row has them at its end.
+    /// The clock's row has this at its end.
     #[serde(skip)]
-    pub(super) absences: Vec<Range<i64>>,
+    pub(super) copies: CopyTimes,
+}
+
+/// How far the copies for a partition have come.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct CopyTimes {
+    /// See [`Tick::copied_until_ms`].
+    complete_ms: i64,
+    /// Timers wait for copies until those are complete up to this time.
+    awaited_ms: i64,
 }
 
 impl LogClock {
@@ -96,10 +110,63 @@ impl LogClock {
 
     /// Call this after [`Self::advance`] if the record is a tick.
     pub(crate) fn tick(&mut self, tick: Tick) {
-        if let Some(last_ms) = self.tick_ms.filter(|_| !self.expects_tick()) {
-            self.absences.push(last_ms..self.now_ms);
-        }
         self.tick_ms = tick.repeats.then_some(self.now_ms);
+        let said_ms = tick.copied_until_ms.unwrap_or(i64::MAX).min(self.now_ms);
+        // Early in an outage, the next copy can still show that it has not begun yet.
+        let mut starts = self.outages.iter().map(|outage| outage.start);
+        let undecided_ms = starts.find(|at_ms| (*at_ms..=at_ms + MAX_GAP_MS).contains(&said_ms));
+        let complete_ms = undecided_ms.unwrap_or(said_ms);
+        self.copies.complete_ms = self.copies.complete_ms.max(complete_ms);
+    }
+
+    /// The earliest time at which a copy takes effect whose original was written at `written_ms`.
+    pub(crate) fn time_of_copy(&self, written_ms: i64) -> i64 {
+        written_ms.max(self.copies.complete_ms).min(self.now_ms)
+    }
+
+    /// Takes a copy as proof that its agent could write at that time. An outage has then either not begun yet, or has ended.
+    pub(crate) fn note_copy(&mut self, written_ms: i64) {
+        let at_ms = self.time_of_copy(written_ms);
+        self.outages.retain_mut(|outage| {
+            if !outage.contains(&at_ms) {
+                return true;
+            }
+            match at_ms - outage.start {
+                ..=MAX_GAP_MS => outage.start = at_ms,
+                _ => outage.end = at_ms,
+            }
+            outage.end - outage.start > MAX_GAP_MS
+        });
+    }
+
+    /// Lets timers wait for copies, until those are complete up to `until_ms`.
+    pub(crate) fn await_copies(&mut self, until_ms: i64) {
+        self.copies.awaited_ms = self.copies.awaited_ms.max(until_ms);
+    }
+
+    /// Says that no further copy will come.
+    pub(crate) fn end_copies(&mut self) {
+        self.copies.awaited_ms = 0;
+    }
+
+    #[inline(always)]
+    pub(crate) fn awaits_copies(&self) -> bool {
+        self.copies.complete_ms < self.copies.awaited_ms
+    }
+
+    /// The time until which all awaited records have arrived.
+    #[inline(always)]
+    pub(crate) fn complete_ms(&self) -> i64 {
+        match self.awaits_copies() {
+            true => self.copies.complete_ms.min(self.now_ms),
+            false => self.now_ms,
+        }
+    }
+
+    /// The time before `at_ms` whose copies are still missing, if that is longer than usual.
+    pub(crate) fn copy_lag_at(&self, at_ms: i64) -> Option<Range<i64>> {
+        let lag = self.copies.complete_ms..at_ms;
+        (self.awaits_copies() && lag.end.saturating_sub(lag.start) > MAX_GAP_MS).then_some(lag)
     }
 
     /// Is a tick announced, and not overdue?
@@ -142,33 +209,9 @@ impl LogClock {
         all.filter(move |outage| outage.start < at_ms && at_ms < remembered_until_ms(outage))
     }
 
-    /// The absences that are known and still remembered at `at_ms`. An absence that is not over at `at_ms` is cut off
-    /// there, so that the result does not depend on later records.
-    pub(crate) fn absences_at(&self, at_ms: i64) -> impl Iterator<Item = Range<i64>> {
-        let open = self.tick_ms.map(|last_ms| last_ms..i64::MAX);
-        self.absences
-            .iter()
-            .cloned()
-            .chain(open)
-            .filter(move |one| at_ms.saturating_sub(one.start) > MAX_GAP_MS)
-            .map(move |one| one.start..one.end.min(at_ms))
-            .filter(move |one| at_ms < remembered_until_ms(one))
-    }
-
-    /// Was all of `time` within an outage or an absence that is remembered at `at_ms`?
-    pub(crate) fn was_away(&self, time: Range<i64>, at_ms: i64) -> bool {
-        let mut all = self
-            .outages_at(at_ms)
-            .cloned()
-            .chain(self.absences_at(at_ms));
-        all.any(|away| away.start <= time.start && time.end <= away.end)
-    }
-
-    /// Removes the outages and absences that have no effect from `at_ms` on.
+    /// Removes the outages that have no effect from `at_ms` on.
     pub(crate) fn forget_outages(&mut self, at_ms: i64) {
-        for all in [&mut self.outages, &mut self.absences] {
-            all.retain(|one| at_ms < remembered_until_ms(one));
-        }
+        self.outages.retain(|one| at_ms < remembered_until_ms(one));
     }
 }
 
@@ -188,7 +231,34 @@ mod tests {
         partition: 300,
         issued_at_ms: 1_700_000_000_000,
         repeats: true,
+        copied_until_ms: None,
     };
+
+    #[test]
+    fn copies_show_which_part_of_a_gap_was_an_outage() {
+        // The partition has no records from 100 s to 200 s.
+        type Case<'a> = (&'a [i64], Option<(i64, i64)>);
+        let cases: [Case<'_>; 6] = [
+            (&[], Some((100, 200))),
+            (&[90, 200], Some((100, 200))),
+            (&[105, 115], Some((115, 200))),
+            (&[105, 150, 170], Some((105, 150))),
+            (&[150, 110, 120, 130, 140], None),
+            (&[110, 120, 130, 140, 150, 160, 170, 180, 190], None),
+        ];
+        for (copies, expected) in cases {
+            let mut clock = LogClock::default();
+            clock.advance(100_000);
+            clock.tick(FIRST);
+            clock.advance(200_000);
+            for seconds in copies {
+                clock.note_copy(seconds * 1_000);
+            }
+            let found = clock.outages_at(clock.now_ms);
+            let found = Vec::from_iter(found.map(|one| (one.start / 1_000, one.end / 1_000)));
+            assert_eq!(found, Vec::from_iter(expected), "{copies:?}");
+        }
+    }
 
     #[test]
     fn a_gap_is_an_outage_only_if_a_tick_was_announced() {
@@ -266,13 +336,17 @@ mod tests {
 
     #[test]
     fn the_header_of_a_tick_is_text() {
-        let text = FIRST.to_json();
+        let tick = Tick {
+            copied_until_ms: Some(7),
+            ..FIRST
+        };
+        let text = tick.to_json();
         let record = SourceRecord {
             offset: 0,
             timestamp_ms: None,
             key: Some(Tick::KEY),
             value: Some(text.as_bytes()),
         };
-        assert_eq!(Tick::of(&record), Some(FIRST));
+        assert_eq!(Tick::of(&record), Some(tick));
     }
 }

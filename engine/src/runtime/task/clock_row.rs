@@ -15,6 +15,9 @@ const LAYOUT: u8 = 1;
 /// Maximum length of [`ClockRow::schema_ids`].
 const MAX_SCHEMAS: usize = 256;
 
+/// A part of the row that only earlier releases fill.
+type Unused = Vec<(i64, i64)>;
+
 /// Why the results of a commit do not follow from the previous commit and the records in between. Rows keep a variant as its index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Discontinuity {
@@ -86,10 +89,10 @@ impl ClockRow {
         match row {
             // A row may end before its last four fields, or before what follows them. Zeros give them their defaults.
             [LAYOUT, rest @ ..] => {
-                let parts = postcard::from_bytes(&[rest, &[0; 7]].concat());
-                let (mut row, absences, meaning): (Self, _, _) =
+                let parts = postcard::from_bytes(&[rest, &[0; 9]].concat());
+                let (mut row, _, meaning, copies): (Self, Unused, _, _) =
                     parts.map_err(|e| e.to_string())?;
-                row.clock.absences = absences;
+                row.clock.copies = copies;
                 row.rules_meaning = meaning;
                 Ok(row)
             }
@@ -100,7 +103,7 @@ impl ClockRow {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.push(LAYOUT);
         *out = postcard::to_extend(
-            &(self, &self.clock.absences, self.rules_meaning),
+            &(self, Unused::new(), self.rules_meaning, self.clock.copies),
             std::mem::take(out),
         )
         .unwrap_or_else(|error| unreachable!("a row serialises: {error}"));

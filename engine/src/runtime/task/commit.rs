@@ -94,7 +94,7 @@ impl<P: TaskProcessor> Task<P> {
         self.stores.close_epoch(&mut self.digests.rows, &mut rows);
         self.undo.end_wait();
         self.digests.count(rows.len());
-        self.processor.settled(self.settled_ms().saturating_sub(1));
+        self.forget_before(self.settled_ms().saturating_sub(1));
         let outputs = match self.time.replay {
             Some(_) => &mut Outputs::default(),
             None => &mut self.outputs,

@@ -13,7 +13,7 @@ use super::{
     intake::{self, Intake, TaskRecord},
     processor::{Failure, Reason, Rejected},
 };
-use crate::runtime::kafka::headers::{ORIGINAL_KEY, ORIGINAL_TIME};
+use crate::runtime::kafka::headers::{ORIGINAL_KEY, Original};
 
 impl<P: TaskProcessor> Task<P> {
     /// Forwards a record to the partition of its key. It was read from `added`, a partition that was added to the
@@ -31,10 +31,10 @@ impl<P: TaskProcessor> Task<P> {
             partitions, limits, ..
         } = self.settings;
         match intake::inspect(record, added, partitions, limits) {
-            Intake::Misrouted { partition } => self.forward(record, partition),
+            Intake::Misrouted { partition } => self.forward(record, added, partition),
             Intake::Reject(_) if Tick::of(record).is_some() || Tick::is_stripped(record) => {}
             Intake::Reject(_) if P::RAW_RECORDS => match self.raw_target(record) {
-                Ok((_, partition)) => self.forward(record, partition),
+                Ok((_, partition)) => self.forward(record, added, partition),
                 Err(rejected) => self.reject(record, added, rejected, now_ms)?,
             },
             Intake::Reject(rejected) => self.reject(record, added, rejected, now_ms)?,
@@ -79,6 +79,7 @@ impl<P: TaskProcessor> Task<P> {
         if partition != self.partition {
             self.push_copy(
                 record,
+                self.partition,
                 Output {
                     to: Destination::Source { partition },
                     key: Some(key),
@@ -89,21 +90,22 @@ impl<P: TaskProcessor> Task<P> {
         Ok(partition != self.partition)
     }
 
-    /// Forwards a record that was written to the wrong partition to its own partition, unchanged.
-    pub(super) fn forward(&mut self, record: &TaskRecord<'_>, partition: u32) {
-        static WARNED: Once = Once::new();
+    /// Forwards a record that was written to the wrong partition, `from`, to its own `partition`, unchanged.
+    pub(super) fn forward(&mut self, record: &TaskRecord<'_>, from: u32, partition: u32) {
+        static LOGGED: Once = Once::new();
         // `backtest` and `verify` have their stores in memory, and write nothing.
         if self.store.is_on_disk() {
-            WARNED.call_once(|| {
-                tracing::warn!(
-                    "a record on the wrong partition is forwarded; after an outage of the service, such records can be too late to \
-                     count: set partitioner=murmur2_random in producers that use librdkafka"
+            LOGGED.call_once(|| {
+                tracing::info!(
+                    "a record on the wrong partition is forwarded: to save that work, set partitioner=murmur2_random in \
+                     producers that use librdkafka"
                 );
             });
         }
         self.outputs.counts.misrouted_records += 1;
         self.push_copy(
             record,
+            from,
             Output {
                 to: Destination::Source { partition },
                 key: record.key,
@@ -135,6 +137,7 @@ impl<P: TaskProcessor> Task<P> {
             .map_err(|e| Failure::Broken(e.to_string()))?;
         self.push_copy(
             record,
+            partition,
             Output {
                 to: Destination::DeadLetters(reason),
                 key: letter.key.as_deref(),
@@ -144,13 +147,24 @@ impl<P: TaskProcessor> Task<P> {
         Ok(())
     }
 
-    /// Adds an output with the headers of `record`.
-    fn push_copy(&mut self, record: &TaskRecord<'_>, copy: Output<'_>) {
+    /// The time and the place of a record that was read from the partition `from`.
+    fn as_original(&self, record: &TaskRecord<'_>, from: u32) -> Original {
+        let dates_copies = P::TASK_DUTIES.dates_copies;
+        // The clock has already judged whether the timestamp can be right.
+        let by_clock = dates_copies && from == self.partition;
+        let timestamp_ms = record.timestamp_ms.filter(|_| !by_clock);
+        Original {
+            at_ms: timestamp_ms.unwrap_or(self.time.clock.now_ms),
+            partition: dates_copies.then_some(from),
+        }
+    }
+
+    /// Adds an output with the headers of `record`, which was read from the partition `from`.
+    fn push_copy(&mut self, record: &TaskRecord<'_>, from: u32, copy: Output<'_>) {
         let is_forwarded = matches!(copy.to, Destination::Source { .. });
         let mut headers = record.headers.all();
         if P::TASK_DUTIES.keeps_record_times || is_forwarded {
-            let at_ms = record.timestamp_ms.unwrap_or(self.time.clock.now_ms);
-            headers.set_once(ORIGINAL_TIME, Some(at_ms.to_string().into()));
+            headers.set_original(self.as_original(record, from));
         }
         if P::RAW_RECORDS && is_forwarded && copy.key != record.key {
             headers.set_once(ORIGINAL_KEY, record.key.map(<[u8]>::to_vec));

@@ -89,6 +89,11 @@ pub trait TaskProcessor: Send + 'static {
         None
     }
 
+    /// The time of the newest such change, even if it has reached all values; 0 without one.
+    fn last_change_ms(&self) -> i64 {
+        0
+    }
+
     /// Says that no event before `at_ms` will follow.
     fn settled(&mut self, _at_ms: i64) {}
 
@@ -154,6 +159,8 @@ pub struct TaskDuties {
     pub(crate) keeps_record_times: bool,
     /// Do not start without the schemas of stored records, because decisions depend on them. Only scenarios store records.
     pub(crate) awaits_stored_schemas: bool,
+    /// Let a copy take effect at the time of its original. Keys must be independent for that.
+    pub(crate) dates_copies: bool,
 }
 
 impl TaskDuties {
@@ -167,6 +174,7 @@ impl TaskDuties {
             stores_source_positions: is_on,
             keeps_record_times: is_on,
             awaits_stored_schemas: false,
+            dates_copies: false,
         }
     }
 }

@@ -7,8 +7,13 @@ use super::clock::{MAX_GAP_MS, Tick};
 /// Reads a tick that is an Avro datum instead of a header.
 pub(super) fn tick_in_datum(datum: &[u8]) -> Option<Tick> {
     // Postcard encodes signed numbers and booleans as Avro does.
-    let (tick, rest) = postcard::take_from_bytes(datum).ok()?;
-    rest.is_empty().then_some(tick)
+    let ((partition, issued_at_ms, repeats), rest) = postcard::take_from_bytes(datum).ok()?;
+    rest.is_empty().then_some(Tick {
+        partition,
+        issued_at_ms,
+        repeats,
+        copied_until_ms: None,
+    })
 }
 
 /// The time at which a partition goes on if its last commit has not written the row of the clock. Such a commit went by the wall

@@ -71,7 +71,8 @@ impl SchemaLookup {
     }
 
     /// The id of a schema that a header names, or why the registry does not have it. `None` while the lookup is under way.
-    pub(crate) fn id_of(&self, schema: SchemaRef) -> Option<Result<u32, String>> {
+    #[must_use]
+    pub fn id_of(&self, schema: SchemaRef) -> Option<Result<u32, String>> {
         let known = match schema {
             SchemaRef::Id(id) => Some(id),
             SchemaRef::Guid(guid) => self.registry.known_guid(guid),

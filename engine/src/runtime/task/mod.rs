@@ -74,7 +74,7 @@ mod time;
 pub mod timers;
 mod undo;
 
-pub use crate::runtime::kafka::headers::ORIGINAL_TIME;
+pub use crate::runtime::kafka::headers::{ORIGINAL_TIME, Original};
 pub use dead_letter::{count_dead_letter, is_truncated, letter as dead_letter};
 pub use epoch_size::EpochSize;
 
@@ -147,6 +147,8 @@ pub struct Task<P: TaskProcessor> {
     output_doubt: Option<published::OutputDoubt>,
 
     pub(crate) wall: WallClock,
+    /// Set if the record that is being offered is a copy, and the processor [dates copies](hooks::TaskDuties::dates_copies).
+    original: Option<Original>,
     /// Schema id and schema of the last record; the next record nearly always has the same.
     last_schema: Option<(u32, Arc<Schema>)>,
     timers_fired: metrics::Counter,
@@ -180,6 +182,7 @@ impl<P: TaskProcessor> Task<P> {
             positions: SourcePositions::new(partition, Arc::clone(&store)),
             store,
             outputs: Outputs::default(),
+            original: None,
             last_schema: None,
             timers_fired: metrics::counter!(TIMERS_FIRED),
             layout: Arc::new(store::OBJECT_LAYOUT.into()),
@@ -345,6 +348,7 @@ impl<P: TaskProcessor> Task<P> {
             request: None,
             commands: &mut self.positions.commands,
             record,
+            original: None,
             clock: &self.time.clock,
         };
         work(&mut self.processor, &mut context)?;

@@ -19,7 +19,7 @@ use common::{
 use serde::Deserialize;
 
 use crate::runtime::{
-    kafka::headers::ORIGINAL_TIME,
+    kafka::headers::Original,
     store::StoreError,
     task::{
         clock::LogClock, epoch::Outputs, intake::TaskRecord, objects::Objects,
@@ -203,6 +203,8 @@ pub struct Context<'a, V> {
     pub(crate) commands: &'a mut CommandTimes,
     /// `None` if the event is not a record.
     pub(crate) record: Option<&'a TaskRecord<'a>>,
+    /// Set if the event is a copy, and the processor dates copies.
+    pub(crate) original: Option<Original>,
 }
 
 /// What a processor asks its task to do after an event.
@@ -210,6 +212,8 @@ pub struct Context<'a, V> {
 pub(crate) enum TaskRequest {
     /// A report is dated in the future, so the partition's clock may be behind.
     DoubtClock,
+    /// A copy has taken effect, so timers must wait for further copies until this time, in ms since 1970.
+    AwaitCopies(i64),
     /// See [`Context::process_under`].
     ProcessUnder(Vec<u8>),
     /// Offer the record again after the due timers and the revisit.
@@ -236,9 +240,8 @@ impl<V> Context<'_, V> {
     /// [`Processor::RAW_RECORDS`] has an example.
     #[must_use]
     pub fn record_time_ms(&self) -> i64 {
-        let digits = self.last_header(ORIGINAL_TIME);
-        let at_ms = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
-        at_ms
+        Original::of(|name| self.last_header(name))
+            .map(|original| original.at_ms)
             .or_else(|| self.record?.timestamp_ms)
             .unwrap_or(self.now_ms)
     }
@@ -252,12 +255,6 @@ impl<V> Context<'_, V> {
     #[inline(always)]
     fn last_header(&self, name: &CStr) -> Option<&[u8]> {
         self.record?.headers.last(name)
-    }
-
-    /// Has an instance forwarded or copied the current record to this partition?
-    #[inline(always)]
-    pub(crate) fn is_copy(&self) -> bool {
-        self.last_header(ORIGINAL_TIME).is_some()
     }
 
     pub(crate) fn signature(&self) -> Option<Signature> {
@@ -334,6 +331,18 @@ pub const EARLIER_RELEASE: &str =
     "an instance of an earlier release is still running; try again after the upgrade";
 
 impl Reason {
+    /// Does the task find this before its processor sees the record?
+    pub(crate) fn precedes_processing(self) -> bool {
+        matches!(
+            self,
+            Self::WrongMagicByte
+                | Self::Truncated
+                | Self::UnknownSchema
+                | Self::InvalidObjectId
+                | Self::TooLarge
+        )
+    }
+
     /// All reasons.
     pub const ALL: [Self; 17] = [
         Self::WrongMagicByte,

@@ -83,7 +83,7 @@ impl<P: TaskProcessor> Task<P> {
     ) -> Result<Option<RecordWait>, Failure> {
         let (key, partition) = self.raw_target(record)?;
         if partition != self.partition {
-            self.forward(record, partition);
+            self.forward(record, self.partition, partition);
             return Ok(None);
         }
         let schema = match wire::split(record.value.unwrap_or_default()) {

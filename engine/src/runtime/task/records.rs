@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use common::kafka::signature::C_HEADER;
 
 use super::{
-    ProcessOutcome, RecordWait, Schemas, Task,
+    Original, ProcessOutcome, RecordWait, Schemas, Task,
     clock::Tick,
     hooks::TaskProcessor,
     intake::{self, Intake, SourceRecord, TaskRecord},
@@ -113,12 +113,24 @@ impl<P: TaskProcessor> Task<P> {
         if let Some(wait) = self.do_earlier_work()? {
             return Ok(Some(wait));
         }
+        if P::TASK_DUTIES.dates_copies {
+            self.original = Original::of(|name| record.headers.last(name));
+            if let Some(original) = self.original
+                && let Some(wait) = self.prepare_for_copy(original)?
+            {
+                return Ok(Some(wait));
+            }
+        }
         let now_ms = self.time.clock.now_ms;
         let intake = self.inspect(record);
         // The engine's own records have keys that no object can have, so they are among the rejected ones.
         if let Intake::Reject(_) = intake
             && let Some(own) = OwnRecord::of::<P>(record)
         {
+            // The effect of a mute or of new rules depends on how far the copies have come.
+            if self.time.clock.awaits_copies() && self.has_pending_change() {
+                return Ok(Some(RecordWait::DueWork));
+            }
             self.take_own_record(own)?;
             self.pass(record);
             return Ok(None);
@@ -145,6 +157,22 @@ impl<P: TaskProcessor> Task<P> {
             let has_more = self.fire_due()?;
             return Ok(has_more.then_some(RecordWait::DueWork));
         }
+        Ok(None)
+    }
+
+    /// A copy takes effect in the past, so its effect must not depend on how far the work in the background has come. It waits
+    /// until that is done.
+    #[inline(never)]
+    pub(crate) fn prepare_for_copy(
+        &mut self,
+        original: Original,
+    ) -> Result<Option<RecordWait>, Failure> {
+        let has_work = |task: &Self| task.has_due_timers() || task.has_pending_change();
+        if has_work(self) && self.fire_due()? && has_work(self) {
+            return Ok(Some(RecordWait::DueWork));
+        }
+        self.forget_before(self.time.clock.complete_ms());
+        self.time.clock.note_copy(original.at_ms);
         Ok(None)
     }
 
@@ -180,7 +208,7 @@ impl<P: TaskProcessor> Task<P> {
                 Some(Err(why)) => Err(Rejected::new(Reason::UnknownSchema, why).into()),
             },
             Intake::Misrouted { partition } => {
-                self.forward(record, partition);
+                self.forward(record, self.partition, partition);
                 Ok(None)
             }
             Intake::Reject(rejected) => Err(rejected.into()),
@@ -264,6 +292,7 @@ impl<P: TaskProcessor> Task<P> {
             clock: &self.time.clock,
             commands: &mut self.positions.commands,
             record: Some(record),
+            original: self.original,
         };
         self.processor.process(event, &mut context)?;
         match context.request {
@@ -286,6 +315,10 @@ impl<P: TaskProcessor> Task<P> {
             TaskRequest::NoteNewRules => return Ok(None),
             TaskRequest::DoubtClock => {
                 self.wall.has_future_records = true;
+                return Ok(None);
+            }
+            TaskRequest::AwaitCopies(until_ms) => {
+                self.time.clock.await_copies(until_ms);
                 return Ok(None);
             }
             TaskRequest::Defer => return Ok(Some(RecordWait::DueWork)),

@@ -24,6 +24,9 @@ pub struct SourcePosition {
     pub topic_id: Option<String>,
     pub cluster_id: Option<String>,
     /// By the number of the partition. A record without offsets changes nothing.
+    ///
+    /// The copier keeps its bookmarks here too, under keys that are not numbers. Release 0.9 ignores those keys, but would
+    /// reject a record with another field.
     pub next_offsets: BTreeMap<String, i64>,
 }
 

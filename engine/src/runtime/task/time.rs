@@ -73,7 +73,7 @@ impl<P: TaskProcessor> Task<P> {
             time.note(Discontinuity::LogChanged);
         }
         if has_new_rules && rules.is_known() {
-            self.time.new_rules_ms = Some(self.timer_limit_ms());
+            self.time.new_rules_ms = Some(self.time.clock.now_ms.min(self.replay_end_ms()));
         }
         self.processor.set_new_rules(self.time.new_rules_ms);
         self.sweep = Sweep::at_start(&self.processor, self.time.clock.now_ms);
@@ -85,7 +85,6 @@ impl<P: TaskProcessor> Task<P> {
         self.time.settled_ms = self.settled_ms();
         self.time.next_offset = self.position();
         let time = &mut self.time;
-        time.clock.forget_outages(time.settled_ms.saturating_sub(1));
         time.digest = self.digests.rows;
         if self.wall.is_followed {
             time.note(Discontinuity::WallClock);
@@ -142,7 +141,7 @@ impl<P: TaskProcessor> Task<P> {
 
     /// May a timer be due by the task's clock?
     pub(crate) fn has_due_timers(&self) -> bool {
-        self.timers.is_due(self.time.clock.now_ms)
+        self.timers.is_due(self.due_until_ms())
     }
 
     /// Has [`Self::fire_due`] anything to do?
@@ -163,10 +162,37 @@ impl<P: TaskProcessor> Task<P> {
             .min(self.time.new_rules_ms.unwrap_or(i64::MAX))
     }
 
+    /// Forgets the outages and the settings that have no effect from `at_ms` on, unless a copy can still be older.
+    pub(super) fn forget_before(&mut self, at_ms: i64) {
+        let at_ms = at_ms.min(self.time.clock.complete_ms());
+        self.processor.settled(at_ms);
+        self.time.clock.forget_outages(at_ms);
+    }
+
+    /// Is there a change for the whole partition that has not reached all values yet?
+    pub(super) fn has_pending_change(&self) -> bool {
+        self.processor.pending_change_ms().is_some() || self.time.new_rules_ms.is_some()
+    }
+
+    /// The time up to which timers are due. They wait for copies, but a change for the whole partition cannot.
+    #[inline]
+    pub(crate) fn due_until_ms(&self) -> i64 {
+        let clock = &self.time.clock;
+        if !clock.awaits_copies() {
+            return clock.now_ms;
+        }
+        let rules_ms = self.time.new_rules_ms.unwrap_or(0);
+        let change_ms = self.processor.last_change_ms().max(rules_ms);
+        clock.complete_ms().max(change_ms).min(clock.now_ms)
+    }
+
+    fn replay_end_ms(&self) -> i64 {
+        self.time.replay.map_or(i64::MAX, |end| end.until_ms)
+    }
+
     /// The time up to which timers may fire now.
     pub(super) fn timer_limit_ms(&self) -> i64 {
-        let replay_end_ms = self.time.replay.map_or(i64::MAX, |end| end.until_ms);
-        self.time.clock.now_ms.min(replay_end_ms)
+        self.due_until_ms().min(self.replay_end_ms())
     }
 
     /// Sets the task's clock to `now_ms`, and fires due timers, a limited number per call. Each timer takes effect at its
@@ -195,7 +221,7 @@ impl<P: TaskProcessor> Task<P> {
         self.withholding_outputs(|task| task.fire_until(until_ms, limit))?;
         if let Phase::Reconciling(end) = self.phase()
             && self.sweep.is_none()
-            && !self.timers.is_due(end.until_ms)
+            && !self.timers.is_due(until_ms)
         {
             self.reconcile_some(end)?;
         }

@@ -40,6 +40,7 @@ use crate::{
 
 mod catch_up;
 pub mod commit;
+pub(crate) mod copy_progress;
 mod epoch_memory;
 mod fetch_mode;
 mod messages;

@@ -250,7 +250,7 @@ impl SourceConsumer {
             .map_err(|e| failed("pause or resume", partition, &e))
     }
 
-    fn added_to(&self, partition: u32) -> impl Iterator<Item = u32> + use<> {
+    pub(super) fn added_to(&self, partition: u32) -> impl Iterator<Item = u32> + use<> {
         added_to(partition, self.state, self.partitions)
     }
 

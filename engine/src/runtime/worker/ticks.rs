@@ -21,6 +21,15 @@ const RECORD_WAIT_MS: i64 = 200;
 /// Minimum time between two ticks of a partition, in ms.
 const MIN_INTERVAL_MS: i64 = 250;
 
+/// Do the timers of a partition wait for copies?
+#[derive(Debug, Clone, Copy)]
+pub(super) enum AwaitedCopies {
+    None,
+    NoNews,
+    /// The copies that the next timer waits for have arrived, and no tick has said so.
+    Arrived,
+}
+
 /// What the worker knows about a partition.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TickNeed {
@@ -34,6 +43,7 @@ pub(super) struct TickNeed {
     pub(super) is_announced: bool,
     /// May the clock of the brokers be behind? Only a tick can show that.
     pub(super) doubts_brokers: bool,
+    pub(super) copies: AwaitedCopies,
 }
 
 impl TickNeed {
@@ -53,7 +63,12 @@ impl TickNeed {
                 .then_some(repeats);
         }
         let is_due = self.clock_ms < self.timer_ms && self.timer_ms <= wall_ms - RECORD_WAIT_MS;
-        (is_regular || !has_announced || is_due && self.is_at_end).then_some(true)
+        let releases_timer = match self.copies {
+            AwaitedCopies::None => is_due && self.is_at_end,
+            AwaitedCopies::NoNews => false,
+            AwaitedCopies::Arrived => true,
+        };
+        (is_regular || !has_announced || releases_timer).then_some(true)
     }
 }
 
@@ -132,11 +147,13 @@ mod tests {
                 is_at_end,
                 is_announced: false,
                 doubts_brokers: false,
+                copies: AwaitedCopies::None,
             };
             let last = last.map(|(issued_at_ms, repeats)| Tick {
                 partition: 0,
                 issued_at_ms,
                 repeats,
+                copied_until_ms: None,
             });
             assert_eq!(need.tick(last, 103_000), expected, "{need:?} {last:?}");
         }

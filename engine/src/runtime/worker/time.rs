@@ -2,6 +2,7 @@
 //! far the committed state has come. Times are in ms since 1970.
 
 use std::{
+    cell::LazyCell,
     collections::BTreeMap,
     sync::{Arc, mpsc},
     time::{Duration, Instant},
@@ -11,9 +12,10 @@ use parking_lot::Mutex;
 
 use super::{
     RunningTask, WorkerSettings,
+    copy_progress::CopyProgress,
     skew::{MAX_SKEW_MS, Readings, RecordTime, SkewJudge},
     source::SourceConsumer,
-    ticks::{TickNeed, start_writer},
+    ticks::{AwaitedCopies, TickNeed, start_writer},
 };
 use crate::runtime::{
     kafka::offsets::kafka_partition,
@@ -41,37 +43,11 @@ const REPLAY_LAG_MS: i64 = 60_000;
 /// For each partition, the time up to which its committed state includes all records and timers.
 pub(crate) type CompleteTimes = Arc<Mutex<BTreeMap<u32, i64>>>;
 
-/// The time up to which the records of a `--source-topic` have reached the partitions, by the instance's clock. Clones share it.
-#[derive(Debug, Clone)]
-pub(crate) struct CopiedUntil(Arc<Mutex<Option<i64>>>);
-
-/// Without a source topic, nothing is ever missing.
-impl Default for CopiedUntil {
-    fn default() -> Self {
-        Self::new(false)
-    }
-}
-
-impl CopiedUntil {
-    pub(crate) fn new(awaits_copies: bool) -> Self {
-        Self(Arc::new(Mutex::new((!awaits_copies).then_some(i64::MAX))))
-    }
-
-    /// `None` until the time is known.
-    pub(crate) fn get(&self) -> Option<i64> {
-        *self.0.lock()
-    }
-
-    pub(crate) fn set(&self, at_ms: i64) {
-        *self.0.lock() = Some(at_ms);
-    }
-}
-
 /// What a worker needs to keep the time.
 #[derive(Clone, Default)]
 pub(crate) struct TimeSettings {
     pub(crate) complete: CompleteTimes,
-    pub(crate) copied: CopiedUntil,
+    pub(crate) copied: CopyProgress,
 }
 
 /// What a worker knows about the time of a partition, apart from the task's clock.
@@ -85,6 +61,9 @@ pub(super) struct PartitionTime {
     read_until_ms: Option<i64>,
     /// The time that goes to [`CompleteTimes`] when the closed epoch is committed.
     closed_until_ms: Option<i64>,
+    /// Like the two fields above, for the forwarding of misplaced records. That includes the partitions that were added.
+    forwarded_until_ms: Option<i64>,
+    closed_forwarded_ms: Option<i64>,
     /// The last moment without a backlog, as far as the end of the partition and the producers' timestamps show it.
     caught_up_ms: i64,
 }
@@ -220,12 +199,15 @@ impl PartitionTime {
             .min(timer_ms.map(|at_ms| self.by_instance(at_ms)));
         let lag_ms = task.time().replay.map_or(0, |_| REPLAY_LAG_MS);
         self.closed_until_ms = until_ms.map(|at_ms| at_ms.saturating_sub(lag_ms));
+        self.closed_forwarded_ms = self.forwarded_until_ms;
     }
 
     /// Forgets the progress that was not committed.
     pub(super) fn abandon(&mut self) {
         self.read_until_ms = None;
         self.closed_until_ms = None;
+        self.forwarded_until_ms = None;
+        self.closed_forwarded_ms = None;
         self.caught_up_ms = 0;
         self.judge.rewind();
     }
@@ -243,16 +225,36 @@ impl PartitionTime {
         time.note(Discontinuity::WallClock);
     }
 
-    /// Returns the tick that the partition needs now.
+    /// Call this after [`Self::keep_time`], if the task has read its added partitions to their ends.
+    fn note_forwarded(&mut self, task: &Task<impl TaskProcessor>, is_at_end: bool) {
+        // While a record waits, the clock is ahead of the last processed one.
+        let processed_ms = self.by_instance(task.time().record_ms);
+        let until_ms = self.read_until_ms.filter(|_| is_at_end);
+        self.forwarded_until_ms = self.forwarded_until_ms.max(until_ms.or(Some(processed_ms)));
+    }
+
+    /// Returns the tick that the partition needs now. `copied_ms` is set if the task dates copies.
     fn keep_time(
         &mut self,
         task: &mut Task<impl TaskProcessor>,
         is_at_end: bool,
+        copied_ms: Option<i64>,
         wall_ms: i64,
     ) -> Option<Tick> {
         let clock = &task.time().clock;
         let timer_ms = self.by_instance(task.next_timer_ms());
+        let copied_until_ms = copied_ms.map(|at_ms| at_ms.saturating_add(self.judge.offset_ms()));
+        let announced_ms = self.last_tick.and_then(|last| last.copied_until_ms);
+        let released_ms = announced_ms.unwrap_or(0).max(task.due_until_ms());
+        let timer = task.next_timer_ms();
         let need = TickNeed {
+            copies: match copied_until_ms.filter(|_| clock.awaits_copies()) {
+                None => AwaitedCopies::None,
+                Some(until_ms) if released_ms < timer && timer <= until_ms => {
+                    AwaitedCopies::Arrived
+                }
+                Some(_) => AwaitedCopies::NoNews,
+            },
             timer_ms,
             clock_ms: self.by_instance(clock.now_ms),
             is_at_end,
@@ -274,6 +276,7 @@ impl PartitionTime {
             partition: kafka_partition(task.partition),
             issued_at_ms: wall_ms,
             repeats: need.tick(self.last_tick, wall_ms)?,
+            copied_until_ms,
         };
         self.last_tick = Some(tick);
         task.wall.has_future_records = false;
@@ -286,7 +289,7 @@ pub(super) struct Timekeeper {
     ticks: mpsc::Sender<Tick>,
     checked: Instant,
     complete: CompleteTimes,
-    copied: CopiedUntil,
+    copied: CopyProgress,
 }
 
 impl Timekeeper {
@@ -315,39 +318,55 @@ impl Timekeeper {
             return;
         }
         self.checked = Instant::now();
-        // While the copier is behind, votes must not expire for lack of its reports. Without ticks, the log shows an absence.
-        let is_copied = self.copied.get() >= Some(wall_ms - TICK_INTERVAL_MS);
-        let mut after_markers = None;
+        let dates_copies = P::TASK_DUTIES.dates_copies;
+        let copied_ms = dates_copies.then(|| self.copied.complete_ms(settings.task.partitions));
+        // While the copier is behind, agents may be unable to write to its topic. Without ticks, the log shows that as an outage.
+        let may_tick = self.copied.copied_ms() >= Some(wall_ms - TICK_INTERVAL_MS);
+        let after_markers = LazyCell::new(|| source.fetcher.positions());
+        let is_read = |partition: u32, next_offset: i64| {
+            let end = source
+                .fetcher
+                .last_known_end(&settings.names.reports, partition)?;
+            Some(next_offset >= end || after_markers.get(&partition) >= Some(&end))
+        };
         for (partition, running) in tasks {
-            let fetcher = &source.fetcher;
-            let end = fetcher.last_known_end(&settings.names.reports, *partition);
             let is_known =
                 !source.check.doubts(*partition) && running.task.next_timer_ms() > i64::MIN;
-            let Some(end) = end.filter(|_| is_known) else {
+            let Some(is_own_read) = is_read(*partition, running.next_offset()).filter(|_| is_known)
+            else {
                 continue;
             };
-            let is_read = running.next_offset() >= end || {
-                let positions = after_markers.get_or_insert_with(|| fetcher.positions());
-                positions.get(partition) >= Some(&end)
-            };
-            let is_at_end = is_read && running.waiting.is_empty();
+            let is_at_end = is_own_read && running.waiting.is_empty();
+            let RunningTask { task, time, .. } = running;
             if is_at_end {
-                running.task.note_end_of_log();
+                task.note_end_of_log();
             }
-            let tick = running
-                .time
-                .keep_time(&mut running.task, is_at_end, wall_ms);
-            if let Some(tick) = tick.filter(|_| is_copied) {
+            if let Some(tick) = time
+                .keep_time(task, is_at_end, copied_ms, wall_ms)
+                .filter(|_| may_tick)
+            {
                 // The thread runs until the sender is dropped.
                 let _ = self.ticks.send(tick);
+            }
+            let is_added_read = |added| {
+                let next_offset = task.positions().added_offset(added).unwrap_or_default();
+                is_read(added, next_offset) == Some(true)
+            };
+            if source.added_to(*partition).all(is_added_read) {
+                time.note_forwarded(task, is_at_end);
+            }
+            if task.time().clock.awaits_copies() {
+                self.copied.set_awaited(wall_ms);
             }
         }
     }
 
     /// Call this when the closed epoch is committed, or was empty.
     pub(super) fn publish(&self, tasks: &BTreeMap<u32, RunningTask<impl TaskProcessor>>) {
-        let tasks = tasks.iter();
-        let times = tasks.filter_map(|(at, running)| Some((*at, running.time.closed_until_ms?)));
-        self.complete.lock().extend(times);
+        let times = || tasks.iter().map(|(at, running)| (*at, &running.time));
+        let complete = times().filter_map(|(at, time)| Some((at, time.closed_until_ms?)));
+        self.complete.lock().extend(complete);
+        let forwarded = times().filter_map(|(at, time)| Some((at, time.closed_forwarded_ms?)));
+        self.copied.set_forwarded(forwarded);
     }
 }

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     runtime::{
         store::keys::CLOCK,
-        task::{Schemas, clock_row::ClockRow},
+        task::{Original, Schemas, clock_row::ClockRow, processor::Reason},
     },
     testing::Random,
     voting::{
@@ -50,14 +50,14 @@ impl<S: Scenario> ReplayInput<S> for TwinReports<'_, S> {
         Ok(offset >= self.first)
     }
 
-    fn next_before(&mut self, end: i64) -> anyhow::Result<Option<(TopicRecord, bool)>> {
+    fn next_before(&mut self, end: i64) -> anyhow::Result<Option<(TopicRecord, Option<Reason>)>> {
         let record = self.log.get(self.next).filter(|record| record.offset < end);
         self.next += usize::from(record.is_some());
-        Ok(record.map(|record| (record.clone(), false)))
+        Ok(record.map(|record| (record.clone(), None)))
     }
 
-    fn is_copy(&self) -> bool {
-        super::log::is_copy(self.log, self.next - 1)
+    fn original(&self) -> Option<Original> {
+        super::log::original(self.log, self.next - 1)
     }
 
     fn processor(&self, rules_id: u64) -> Option<ScenarioProcessor<S>> {

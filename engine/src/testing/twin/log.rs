@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Observation, Twins};
 use crate::{
-    runtime::task::{clock::Tick, source_position::SourcePosition},
+    runtime::task::{Original, clock::Tick, source_position::SourcePosition},
     testing::{REPORT, Random},
     voting::scenario::Scenario,
 };
@@ -24,10 +24,17 @@ const PROBING_PERIOD: i64 = 50;
 const PROBES: i64 = 16;
 const AGENTS: [&str; 4] = ["a", "b", "c", "d"];
 
-/// In half of the logs, every second record was forwarded.
-pub(super) fn is_copy(log: &[TopicRecord], index: usize) -> bool {
+/// In half of the logs, every second record is a copy. Some have waited for a long time.
+pub(super) fn original(log: &[TopicRecord], index: usize) -> Option<Original> {
     let last = log.last().and_then(|last| last.value.as_deref());
-    index.is_multiple_of(2) && xxh3_64(last.unwrap_or_default()).is_multiple_of(2)
+    let hash = xxh3_64(last.unwrap_or_default());
+    let mut random = Random::new(hash.wrapping_add(index as u64));
+    let earlier = &log[index.saturating_sub(random.pick(&[0, 0, 1, 2, 9]))];
+    let is_copy = index.is_multiple_of(2) && hash.is_multiple_of(2);
+    is_copy.then(|| Original {
+        at_ms: earlier.timestamp_ms.unwrap_or_default(),
+        partition: random.pick(&[None, None, None, Some(1)]),
+    })
 }
 
 /// The value with which the copier of a source topic ends a transaction.
@@ -75,6 +82,7 @@ impl<S: Scenario> Twins<S> {
                             partition: 0,
                             issued_at_ms: now_ms,
                             repeats,
+                            copied_until_ms: Some(now_ms - offset % 4 * offset % 5 * 20 * step_ms),
                         }
                         .to_json()
                         .into_bytes(),

@@ -4,10 +4,10 @@ use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use common::kafka::record::TopicRecord;
 
-use super::{NEW_RULES, Twins, log::is_copy};
+use super::{NEW_RULES, Twins, log::original};
 use crate::{
     runtime::{
-        kafka::headers::copy_mark,
+        kafka::headers::Headers,
         store::{OBJECT, Store, StoreResources, memory::MemoryPool},
         task::{
             Task, TaskSettings,
@@ -161,7 +161,7 @@ impl<S: Scenario> Twins<S> {
                 at_ms
             });
             while faults.is_none() && run.task.fire_due()? {}
-            let headers = copy_mark(is_copy(log, next));
+            let headers = Headers::of_copy(original(log, next));
             let record = TaskRecord::new(&record, &headers);
             let is_done = run.task.offer(&record, &mut schemas)?.is_none();
             next += usize::from(is_done);

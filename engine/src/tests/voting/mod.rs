@@ -2,6 +2,7 @@
 
 mod changes;
 mod clocks;
+mod copies;
 mod dismissals;
 mod events;
 mod evidence;

@@ -173,19 +173,16 @@ fn a_state_has_no_fields_while_a_report_cannot_be_read() {
 }
 
 #[test]
-fn trouble_in_a_backlog_is_not_missed_if_its_alarm_was_open() {
+fn overtaken_trouble_is_not_missed_if_its_alarm_was_open() {
     const T0: i64 = 4_102_444_800_000;
     let activity = Arc::new(AgentActivity::new([].into()));
     let shared = Arc::clone(&activity);
     let mut driver = TestDriver::new(TwoKinds, T0);
-    driver.restart_with(move |processor| {
-        processor
-            .with_activity(Arc::clone(&shared))
-            .with_source_topic(true)
-    });
+    driver.restart_with(move |processor| processor.with_activity(Arc::clone(&shared)));
     driver.report(SITE, &report("a", Some("flood"), T0));
     driver.report(SITE, &report("b", Some("scan"), T0));
     driver.outage_until(T0 + 3 * FRESHNESS_MS);
+    driver.report(SITE, &report("b", Some("scan"), driver.now_ms()));
     let stale = report("a", Some("flood"), T0 + 1_000);
     driver.written_at(T0 + 1_000).report(SITE, &stale);
     assert_eq!(verdict(&mut driver), "UNDER_ATTACK");
@@ -193,26 +190,23 @@ fn trouble_in_a_backlog_is_not_missed_if_its_alarm_was_open() {
 }
 
 #[test]
-fn trouble_that_ended_in_the_backlog_of_a_source_topic_is_noted() {
+fn trouble_is_missed_only_if_another_report_has_overtaken_its_end() {
     // The year 2100, because reports from the past count as a replay.
     const T0: i64 = 4_102_444_800_000;
-    let back_ms = T0 + 40_000;
-    // The times of a report of trouble, and of the one that ends it.
-    for (trouble_ms, end_ms, is_noted) in [
-        (T0 + 15_000, T0 + 30_000, true),
-        (T0 - 1_000, T0 + 30_000, false),
-        (T0 + 15_000, back_ms + 1, false),
+    // The times of a report of trouble, of the one that ends it, and of a direct report.
+    for (trouble_ms, end_ms, direct_ms, is_noted) in [
+        (T0 + 15_000, T0 + 30_000, T0 + 55_000, true),
+        (T0 + 15_000, T0 + 30_000, T0 + 300_000, true),
+        (T0 + 15_000, T0 + 55_000, T0 + 55_000, false),
+        (T0 + 15_000, T0 + 30_000, T0, false),
     ] {
         let activity = Arc::new(AgentActivity::new([].into()));
         let shared = Arc::clone(&activity);
         let mut driver = TestDriver::new(TwoKinds, T0);
-        driver.restart_with(move |processor| {
-            processor
-                .with_activity(Arc::clone(&shared))
-                .with_source_topic(true)
-        });
-        driver.report(SITE, &report("b", None, T0));
-        driver.outage_until(back_ms);
+        driver.restart_with(move |processor| processor.with_activity(Arc::clone(&shared)));
+        driver.advance_to(direct_ms);
+        driver.report(SITE, &report("b", None, direct_ms));
+        driver.advance_to(direct_ms.max(T0 + 55_000));
         for report in [
             report("a", Some("flood"), trouble_ms),
             report("a", None, end_ms),
@@ -222,7 +216,7 @@ fn trouble_that_ended_in_the_backlog_of_a_source_topic_is_noted() {
                 .report(SITE, &report);
         }
         let missed = activity.missed_trouble(common::now_ms());
-        assert_eq!(missed.is_some(), is_noted, "{trouble_ms} {end_ms}");
+        assert_eq!(missed.is_some(), is_noted, "{end_ms} {direct_ms}");
     }
 }
 

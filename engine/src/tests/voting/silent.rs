@@ -279,6 +279,30 @@ fn only_a_steady_agent_that_must_report_is_missed() {
     assert_eq!(site.lost_voters(&rules).count, 0, "there never were enough");
 }
 
+#[test]
+fn an_object_needs_no_voters_if_its_log_alone_can_raise_an_alarm() {
+    let rules = VoterRules {
+        needed: 2,
+        ..VoterRules::default()
+    };
+    let by_default = || Sites::new(majority::EdgeRules::default());
+    let mut site = Site(TestDriver::new(by_default(), T0));
+    site.probe("ab", Clear, 2 * MINUTE);
+    let mut event = CheckFields::named("203.0.113.7").valid_until(site.0.now_ms() + MINUTE);
+    event.events_needed = Some(3);
+    site.send("a", UnderAttack, &event);
+    site.probe("a", Clear, 5 * MINUTE);
+    assert_eq!(site.lost_voters(&rules).count, 1);
+
+    let mut census = Census::new(rules, site.0.now_ms());
+    assert!(
+        census
+            .count_some(site.0.store(), &by_default(), 10)
+            .unwrap()
+    );
+    assert_eq!(census.lost_voters.count, 0);
+}
+
 /// A short freshness would hide the pace, and a long one would make the random intervals too long for one.
 #[test]
 fn twins_agree_about_steady_votes() {

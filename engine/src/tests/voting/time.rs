@@ -362,38 +362,6 @@ fn a_tick_that_has_lost_its_header_is_no_dead_letter() {
 }
 
 #[test]
-fn only_forwarded_votes_are_awaited_while_the_service_is_away() {
-    let forward = |site: &mut Site<Sites>, at_ms| {
-        for agent in ["a", "b"] {
-            site.0.written_at(at_ms);
-            site.send(agent, UnderAttack, at_ms);
-        }
-    };
-    // Whether the votes were forwarded, the times of the copies that come afterwards, and the end of the alarm.
-    for (is_copy, later, end_ms) in [
-        (false, vec![], T0 + MINUTE),
-        (true, vec![], BACK + MINUTE),
-        (true, vec![T0 + MINUTE, BACK - MINUTE + 1], BACK + MINUTE),
-        (true, vec![T0 + MINUTE, BACK + 7], BACK + 7 + MINUTE),
-    ] {
-        let mut site = Sites::site();
-        site.0.tick(true);
-        match is_copy {
-            true => forward(&mut site, T0),
-            false => site.send("ab", UnderAttack, T0),
-        }
-        site.0.transitions();
-        site.0.advance_to(BACK);
-        site.0.tick(false);
-        for at_ms in later {
-            forward(&mut site, at_ms);
-        }
-        site.0.advance_to(BACK + 2 * MINUTE);
-        site.assert_published(&[("UNDETERMINED", end_ms)]);
-    }
-}
-
-#[test]
 fn a_state_says_until_when_its_verdict_is_kept() {
     let mut site = Sites::site();
     site.send("ab", UnderAttack, T0);

@@ -106,6 +106,11 @@ impl ChangeQueue {
         self.waiting.first().map(|change| change.at_ms)
     }
 
+    /// The time of the newest change, even if it was removed; 0 without one. Several changes within one ms make it a little later.
+    pub(crate) fn last_ms(&self) -> i64 {
+        self.last_id.0
+    }
+
     pub(crate) fn push(
         &mut self,
         before: Suppressions,

@@ -16,9 +16,10 @@ use crate::{
             keys::{CLOCK, PROCESSOR, is_object},
         },
         task::{
-            Schemas, TaskSettings,
+            Original, Schemas, TaskSettings,
             clock_row::{ClockRow, Discontinuity, processor_digest},
             intake::SourceRecord,
+            processor::Reason,
             rules_id::RulesId,
         },
     },
@@ -72,12 +73,10 @@ impl From<Discontinuity> for NotChecked {
 pub trait ReplayInput<S: Scenario>: Schemas {
     /// Goes to this offset. Returns `false` if Kafka has deleted it.
     fn seek(&mut self, offset: i64) -> anyhow::Result<bool>;
-    /// The next record if it is before the offset `end`, and whether the service has made a dead letter of it.
-    fn next_before(&mut self, end: i64) -> anyhow::Result<Option<(TopicRecord, bool)>>;
-    /// Has the service forwarded that record to this partition?
-    fn is_copy(&self) -> bool {
-        false
-    }
+    /// The next record if it is before the offset `end`. If the service has made a dead letter of it, also the reason.
+    fn next_before(&mut self, end: i64) -> anyhow::Result<Option<(TopicRecord, Option<Reason>)>>;
+    /// The original of that record, if it is a copy.
+    fn original(&self) -> Option<Original>;
     /// A processor with the rules that have this fingerprint, if they are known. 0 stands for the rules of the command.
     fn processor(&self, rules_id: u64) -> Option<ScenarioProcessor<S>>;
 
@@ -270,15 +269,18 @@ impl<'i, S: Scenario, I: ReplayInput<S>> ChangelogReplay<'i, S, I> {
     }
 
     fn feed(&mut self, replay: &mut Replay<S>, end: i64) -> anyhow::Result<()> {
-        while let Some((record, is_refused)) = self.input.next_before(end)? {
+        while let Some((record, refusal)) = self.input.next_before(end)? {
             let (source, at_ms) = (
                 source_record(&record),
                 record.timestamp_ms.unwrap_or_default(),
             );
-            if is_refused {
-                replay.skip(&source, at_ms)?;
-            } else {
-                replay.feed_marked(&source, self.input.is_copy(), at_ms, self.input)?;
+            let original = self.input.original();
+            match refusal {
+                None => replay.feed_marked(&source, original, at_ms, self.input)?,
+                Some(reason) if reason.precedes_processing() => {
+                    replay.skip(&source, original, at_ms)?;
+                }
+                Some(_) => replay.refuse(&source, original, at_ms, self.input)?,
             }
         }
         Ok(())

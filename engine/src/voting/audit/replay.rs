@@ -14,10 +14,10 @@ use common::{
 use super::routines::RoutinePeriods;
 use crate::{
     runtime::{
-        kafka::headers::copy_mark,
+        kafka::headers::Headers,
         store::{OBJECT, Store, StoreResources, row_key},
         task::{
-            ProcessOutcome, Schemas, Task, TaskSettings,
+            Original, ProcessOutcome, Schemas, Task, TaskSettings,
             clock::Tick,
             clock_row::ClockRow,
             epoch::{Destination, TaskEpoch},
@@ -162,18 +162,18 @@ impl<S: Scenario> Replay<S> {
         at_ms: i64,
         schemas: &mut impl Schemas,
     ) -> Result<(), Failure> {
-        self.feed_marked(record, false, at_ms, schemas)
+        self.feed_marked(record, None, at_ms, schemas)
     }
 
-    /// Like [`Self::feed`]. `is_copy` says whether the service has forwarded the record to this partition.
+    /// Like [`Self::feed`]. `original` is set if the record is a copy.
     pub fn feed_marked(
         &mut self,
         record: &SourceRecord<'_>,
-        is_copy: bool,
+        original: Option<Original>,
         at_ms: i64,
         schemas: &mut impl Schemas,
     ) -> Result<(), Failure> {
-        let headers = copy_mark(is_copy);
+        let headers = Headers::of_copy(original);
         let record = &TaskRecord::new(record, &headers);
         self.advance_to(at_ms)?;
         let now_ms = self.time().clock.now_ms;
@@ -193,9 +193,31 @@ impl<S: Scenario> Replay<S> {
         Ok(())
     }
 
-    /// Passes a record that the service has refused. Only its time counts.
-    pub(super) fn skip(&mut self, record: &SourceRecord<'_>, at_ms: i64) -> Result<(), Failure> {
+    /// Passes a record that the service's processor has refused. It only brings its object up to date.
+    pub(super) fn refuse(
+        &mut self,
+        record: &SourceRecord<'_>,
+        original: Option<Original>,
+        at_ms: i64,
+        schemas: &mut impl Schemas,
+    ) -> Result<(), Failure> {
+        self.task.processor_mut().ignores_records = true;
+        let fed = self.feed_marked(record, original, at_ms, schemas);
+        self.task.processor_mut().ignores_records = false;
+        fed
+    }
+
+    /// Passes a record that has never reached the service's processor. Only its time counts.
+    pub(super) fn skip(
+        &mut self,
+        record: &SourceRecord<'_>,
+        original: Option<Original>,
+        at_ms: i64,
+    ) -> Result<(), Failure> {
         self.advance_to(at_ms)?;
+        if let Some(original) = original {
+            self.task.prepare_for_copy(original)?;
+        }
         self.task.pass(record);
         Ok(())
     }
@@ -318,6 +340,7 @@ impl<S: Scenario> Replay<S> {
     /// # Errors
     /// The store or the scenario fails.
     pub fn finish(mut self, until_ms: i64) -> Result<ReplayEvent, Failure> {
+        self.task.time_mut().clock.end_copies();
         self.advance_to(until_ms)?;
         self.commit()?;
         for object_id in std::mem::take(&mut self.open).into_values() {

@@ -170,7 +170,7 @@ impl<S: Scenario> Object<S> {
     }
 
     #[inline(always)]
-    pub(super) fn has_had_events(&self) -> bool {
+    pub(crate) fn has_had_events(&self) -> bool {
         self.event_alarm.is_some()
     }
 

@@ -3,9 +3,10 @@
 //! Votes expire as usual, so an expired vote never counts. But the object remembers the votes that it has lost to the outage.
 //! Until their agents have had time to report again, it keeps its verdict, unless these votes would make no difference.
 //!
-//! Only a running service forwards reports. So for an object with forwarded votes, an absence of the service is an outage, too.
+//! While the copies for an object are behind, a record that has taken another way can overtake them. For that object, their lag is
+//! an outage, too.
 
-use std::{collections::BTreeMap, num::NonZeroI64, ops::Range};
+use std::{collections::BTreeMap, ops::Range};
 
 use common::schema::Basis;
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,10 @@ use super::{
     verdict_at,
 };
 use crate::{
-    runtime::task::clock::{LogClock, MAX_GAP_MS, remembered_until_ms},
+    runtime::task::{
+        Original,
+        clock::{LogClock, MAX_GAP_MS, remembered_until_ms},
+    },
     voting::{
         agents::mutes::Mutes,
         scenario::{Case, Scenario, VoteOf, judge::Judge},
@@ -114,11 +118,11 @@ impl Interruption {
         }
     }
 
-    fn of_absence(time: Range<i64>) -> Self {
+    fn of_copy_lag(time: Range<i64>) -> Self {
         Self {
-            // Reports from the time of the absence are forwarded after it, and may expire before newer ones arrive.
+            // Reports from this time arrive after it, and may expire before newer ones arrive.
             covers_ms: time.end,
-            // While the absence goes on, each end of a wait costs a timer.
+            // While the lag goes on, each end of a wait costs a timer.
             earliest_end_ms: time.end.saturating_add(MAX_GAP_MS),
             time,
         }
@@ -140,24 +144,20 @@ impl Interruption {
 }
 
 impl<S: Scenario> Object<S> {
-    /// Call this when a forwarded report was stored, with the expiry of its vote.
-    pub(crate) fn note_copy(&mut self, expiry_ms: Option<i64>) {
-        self.copy_expiry_ms = self.copy_expiry_ms.max(expiry_ms.and_then(NonZeroI64::new));
-    }
-
-    /// Call this after expired votes were removed.
-    pub(crate) fn forget_expired_copies(&mut self, now_ms: i64) {
-        self.copy_expiry_ms
-            .take_if(|at_ms| at_ms.get() <= now_ms && self.grace.is_none());
-    }
-
-    /// Begins to wait for the votes that expire now because of an outage. Call this before they are removed.
+    /// Begins to wait for the votes that expire now because of an outage. Call this before they are removed. `original` is set if
+    /// a copy has brought the object to this time.
     #[inline]
-    pub(crate) fn await_votes(&mut self, scenario: &S, clock: &LogClock, now_ms: i64) {
+    pub(crate) fn await_votes(
+        &mut self,
+        scenario: &S,
+        clock: &LogClock,
+        original: Option<Original>,
+        now_ms: i64,
+    ) {
         let outages = clock.outages_at(now_ms).cloned();
         let mut all = Vec::from_iter(outages.map(Interruption::of_outage));
-        if self.copy_expiry_ms.is_some() {
-            all.extend(clock.absences_at(now_ms).map(Interruption::of_absence));
+        if self.may_lack_copies(original) {
+            all.extend(clock.copy_lag_at(now_ms).map(Interruption::of_copy_lag));
         }
         if !all.is_empty() {
             self.await_votes_after(scenario, &all, now_ms);

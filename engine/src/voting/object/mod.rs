@@ -1,8 +1,6 @@
 //! The state of one object: the latest report of each agent, the tally of fresh votes, what operators have set, the
 //! evidence, the incident, and the decision. This code is pure.
 
-use std::num::NonZeroI64;
-
 use common::{
     kafka::topics::LARGEST_RECORD_BYTES,
     process::panics,
@@ -26,6 +24,7 @@ use super::{
 use crate::voting::votes::first_report::TroubleThreshold;
 
 mod checks;
+pub(crate) mod copies;
 pub(crate) mod early;
 pub(crate) mod events;
 pub(crate) mod exclusions;
@@ -128,8 +127,8 @@ pub struct Object<S: Scenario> {
     pub(crate) exclusions: Option<Box<exclusions::Exclusions>>,
     /// `None` unless agents are awaited after an outage.
     pub(crate) grace: Option<Box<grace::GracePeriod>>,
-    /// When the last forwarded vote expires, in ms since 1970. It stays until no vote is awaited any more.
-    pub(crate) copy_expiry_ms: Option<NonZeroI64>,
+    /// `None` unless copied votes count, or are awaited.
+    pub(crate) copies: Option<Box<copies::CopiedVotes>>,
     /// `None` unless signed reports have come from a fast clock.
     pub(crate) early_reports: Option<Box<early::EarlyReports>>,
     tally: S::Tally,
@@ -212,7 +211,7 @@ impl<S: Scenario> Default for Object<S> {
             event_alarm: None,
             exclusions: None,
             grace: None,
-            copy_expiry_ms: None,
+            copies: None,
             early_reports: None,
             tally: S::Tally::empty(),
         }

@@ -5,14 +5,13 @@
 //! row of an older layout. A row with [`EXCLUSIONS_LAYOUT`] has the exclusions in the same way, and one with
 //! [`SECTIONS_LAYOUT`] has sections, each with a tag and a length.
 
-use std::num::NonZeroI64;
-
 use common::{
     avro::put,
     schema::{Acknowledgement, Evidence, Incident, Silence, Verdict as _},
 };
 use serde::de::DeserializeOwned;
 
+use super::copies::CopiedVotes;
 use super::{
     CurrentState, Object, OverrideRow,
     early::EarlyReports,
@@ -53,7 +52,7 @@ const SECTIONS_LAYOUT: u8 = 9;
 const HAS_FIRST: u8 = 1;
 const HAS_INCIDENT: u8 = 2;
 const HAS_HISTORY: u8 = 4;
-/// The tag of the section with the [`GracePeriod`]. [`Object::copy_expiry_ms`] may follow it there.
+/// The tag of the section with the [`GracePeriod`]. [`Object::copies`] may follow it there.
 const GRACE_SECTION: u8 = 1;
 /// The tag of the section with the [events](Checks::events) of the checks.
 const EVENTS_SECTION: u8 = 2;
@@ -95,7 +94,7 @@ impl<S: Scenario> Value for Object<S> {
             || self.checks.is_some()
             || self.schedule.is_some()
             || self.event_alarm.is_some()
-            || self.copy_expiry_ms.is_some()
+            || self.copies.is_some()
             || self.last_change != ChangeId::NONE
             || self.has_exact_rate()
             || self.override_.is_some()
@@ -176,7 +175,7 @@ impl<S: Scenario> Value for Object<S> {
             grace,
             schedule,
             last_change,
-            copy_expiry_ms,
+            copies,
             event_alarm,
             early_reports,
         } = read(bytes)?;
@@ -209,7 +208,7 @@ impl<S: Scenario> Value for Object<S> {
             grace,
             schedule,
             last_change,
-            copy_expiry_ms,
+            copies,
             event_alarm,
             early_reports,
             tally,
@@ -253,11 +252,11 @@ impl<S: Scenario> Object<S> {
     /// Appends the part of a row with [`SECTIONS_LAYOUT`], if the object needs a section.
     fn put_sections(&self, out: &mut Vec<u8>) -> postcard::Result<()> {
         let mut sections = Vec::new();
-        if self.grace.is_some() || self.copy_expiry_ms.is_some() {
+        if self.grace.is_some() || self.copies.is_some() {
             let none = GracePeriod::default();
             let mut bytes = postcard::to_allocvec(self.grace.as_deref().unwrap_or(&none))?;
-            if let Some(at_ms) = self.copy_expiry_ms {
-                put::long(&mut bytes, at_ms.get());
+            if let Some(copies) = &self.copies {
+                bytes = postcard::to_extend(copies, bytes)?;
             }
             sections.push(GRACE_SECTION);
             packed::put_bytes(&mut sections, &bytes);
@@ -429,7 +428,7 @@ pub(crate) struct ObjectRow {
     pub(crate) grace: Option<Box<GracePeriod>>,
     pub(crate) schedule: Option<Box<SilenceSchedule>>,
     pub(crate) last_change: ChangeId,
-    pub(crate) copy_expiry_ms: Option<NonZeroI64>,
+    pub(crate) copies: Option<Box<CopiedVotes>>,
     pub(crate) event_alarm: Option<Box<EventAlarm>>,
     pub(crate) early_reports: Option<Box<EarlyReports>>,
 }
@@ -477,6 +476,14 @@ fn take<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, String> {
     Ok(part)
 }
 
+/// A row may end before the ways.
+fn read_copies(mut bytes: &[u8]) -> Result<Box<CopiedVotes>, String> {
+    let expiry_ms = take(&mut bytes)?;
+    let ways = (!bytes.is_empty()).then(|| take(&mut bytes)).transpose()?;
+    let ways = ways.unwrap_or_default();
+    Ok(Box::new(CopiedVotes { expiry_ms, ways }))
+}
+
 /// The first parts of a row, and the byte that says which further parts it has.
 type Front = (Head, Option<Box<OverrideRow>>, Extras, u8);
 
@@ -511,10 +518,12 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     let mut front = row;
     let mut sections = take_prefix(&mut front, SECTIONS_LAYOUT)?.unwrap_or_default();
     let mut grace = None;
-    let mut copy_expiry_ms = None;
+    let mut copies = None;
     if let Some(mut bytes) = take_prefix(&mut sections, GRACE_SECTION)? {
         grace = Some(take::<Box<GracePeriod>>(&mut bytes)?).filter(|one| !one.awaited.is_empty());
-        copy_expiry_ms = (!bytes.is_empty()).then(|| take(&mut bytes)).transpose()?;
+        copies = (!bytes.is_empty())
+            .then(|| read_copies(bytes))
+            .transpose()?;
     }
     let events = take_prefix(&mut sections, EVENTS_SECTION)?;
     let schedule = take_prefix(&mut sections, SCHEDULE_SECTION)?;
@@ -568,7 +577,7 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
         grace,
         schedule,
         last_change,
-        copy_expiry_ms,
+        copies,
         event_alarm,
         early_reports,
     };

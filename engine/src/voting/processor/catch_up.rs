@@ -82,12 +82,18 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let Some(object) = context.objects.entry(key)?.get() else {
             return Ok(());
         };
+        // While timers wait for copies, the object can be ahead of them.
+        let now_ms = now_ms.max(object.changed_ms()).min(context.clock.now_ms);
         let times = object.timer_ms.zip(self.forgets_at_ms(object, now_ms));
         let is_neglected = self.watches_idle_objects()
             && times.is_none_or(|(timer_ms, forgets_ms)| timer_ms > forgets_ms)
             && object.idle_since_ms(self.scenario.freshness_ms()).is_some()
             && self.is_neglected(&row_of(object), now_ms);
-        if is_neglected || self.partition.present().is_ahead_of(key, object, now_ms) {
+        // An object that is ahead of the timers would seem to lack the mutes that have expired in between.
+        let may_lack_change = !context.clock.awaits_copies() || self.partition.has_unknown_change();
+        if is_neglected
+            || may_lack_change && self.partition.present().is_ahead_of(key, object, now_ms)
+        {
             let before = (object.timer_ms, object.current.clone());
             if let Some(timer_ms) = object.timer_ms {
                 context.timers.cancel(key, timer_ms);

@@ -110,8 +110,11 @@ impl Census {
             result = Object::<S>::decode(row).map(|mut object| {
                 object.set_threshold(TroubleThreshold::new(scenario.trouble_from()));
                 self.add(&object, scenario.freshness_ms());
-                self.lost_voters
-                    .add(&key[1..], &object, &self.rules, self.at_ms);
+                // One log is enough for an alarm of such an object.
+                if !(object.has_had_events() && scenario.verdict_of_combined_events().is_some()) {
+                    self.lost_voters
+                        .add(&key[1..], &object, &self.rules, self.at_ms);
+                }
             });
             result.is_ok()
         })?;

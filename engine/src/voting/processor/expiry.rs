@@ -14,7 +14,12 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
     /// [`Self::expire`], which removes these votes.
     #[inline(always)]
     pub(super) fn begin_grace(&self, object: &mut Object<S>) {
-        object.await_votes(&self.processor.scenario, self.clock, self.now_ms);
+        object.await_votes(
+            &self.processor.scenario,
+            self.clock,
+            self.original,
+            self.now_ms,
+        );
     }
 
     /// Stops waiting for the votes whose grace period is over. The grace period ends with its last awaited vote, which a

@@ -33,6 +33,7 @@ mod changes;
 mod checks;
 mod clocks;
 mod commands;
+mod copies;
 mod evidence;
 mod expiry;
 mod findings;
@@ -242,7 +243,8 @@ pub struct ScenarioProcessor<S: Scenario> {
     pub(crate) keys: Option<Arc<Keyring>>,
     /// Without `keys`, these say whether commands need signatures.
     command_keys: Arc<Keyring>,
-    has_source_topic: bool,
+    /// Set by a replay for a record that the service has refused.
+    pub(crate) ignores_records: bool,
 }
 
 impl<S: Scenario> ScenarioProcessor<S> {
@@ -267,20 +269,13 @@ impl<S: Scenario> ScenarioProcessor<S> {
             activity: None,
             keys: None,
             command_keys: Arc::default(),
-            has_source_topic: false,
+            ignores_records: false,
         }
     }
 
     #[inline(always)]
     pub(crate) fn judge(&self) -> Judge<'_, S> {
         self.codecs.judge(&self.scenario)
-    }
-
-    /// Says whether reports are copied from another topic. That changes no state, but only which warnings a late report causes.
-    #[must_use]
-    pub fn with_source_topic(mut self, has_source_topic: bool) -> Self {
-        self.has_source_topic = has_source_topic;
-        self
     }
 
     /// Sets the weights of agents. They apply to each vote that the scenario leaves at the weight 1.
@@ -367,6 +362,7 @@ impl<S: Scenario> TaskProcessor for ScenarioProcessor<S> {
     const TASK_DUTIES: TaskDuties = TaskDuties {
         stores_source_positions: true,
         awaits_stored_schemas: S::READS_REPORTS,
+        dates_copies: true,
         ..TaskDuties::NONE
     };
     const FINGERPRINTS: Option<Fingerprints> = Some(Fingerprints {
@@ -384,12 +380,18 @@ impl<S: Scenario> TaskProcessor for ScenarioProcessor<S> {
             Event::Record(record) => record,
             Event::Raw(_) => unreachable!("a scenario does not ask for raw records"),
         };
+        if let Some(original) = context.original {
+            self.date_copy(&record, original, context)?;
+        }
         if self.partition.has_changes()
             || self.new_rules_ms.is_some()
             || self.threshold.is_set()
             || context.timers.is_due(context.now_ms)
         {
             self.catch_up(record.key, None, context)?;
+        }
+        if self.ignores_records {
+            return Ok(());
         }
         if record.schema.name != self.codecs.report.name() {
             let (schema, datum) = record.schema.branch(record.datum);
@@ -451,6 +453,10 @@ impl<S: Scenario> TaskProcessor for ScenarioProcessor<S> {
 
     fn pending_change_ms(&self) -> Option<i64> {
         self.partition.pending_change_ms()
+    }
+
+    fn last_change_ms(&self) -> i64 {
+        self.partition.last_change_ms()
     }
 
     fn settled(&mut self, at_ms: i64) {

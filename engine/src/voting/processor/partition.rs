@@ -75,9 +75,18 @@ impl PartitionState {
         self.row.queue.len() > 0
     }
 
+    /// May there be such a change outside of the queue?
+    pub(super) fn has_unknown_change(&self) -> bool {
+        self.row.progress == ChangeProgress::Unknown
+    }
+
     /// The time of the oldest such change.
     pub(super) fn pending_change_ms(&self) -> Option<i64> {
         self.row.queue.first_ms()
+    }
+
+    pub(super) fn last_change_ms(&self) -> i64 {
+        self.row.queue.last_ms()
     }
 
     /// The changes that an object has yet to take if its last one has this id.
@@ -170,7 +179,8 @@ impl PartitionState {
 
     /// Must the sweep update the object in this row? Most rows need not be decoded.
     pub(super) fn is_ahead_of_row<S: Scenario>(&self, key: &[u8], row: &[u8], now_ms: i64) -> bool {
-        let unknown = (self.row.progress == ChangeProgress::Unknown)
+        let unknown = self
+            .has_unknown_change()
             .then(|| Change::to(self.present(), now_ms));
         let key = &ObjectKey::new(key);
         // A damaged row counts, so that the task reads it and finds the error.

@@ -117,9 +117,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             context.process_under(key);
             return Ok(());
         }
-        let is_forwarded = context.is_copy();
         let (mut update, objects) = ObjectUpdate::begin(self, report.record.key, context);
-        update.is_copy = is_forwarded;
         let entry = objects.entry(report.record.key)?;
         let mut placement = match entry.get() {
             Some(object) => self.place(report, object, &update)?,
@@ -129,8 +127,10 @@ impl<S: Scenario> ScenarioProcessor<S> {
         if self.keys.is_some() {
             early = Self::guard_signed(report, entry.get(), &mut placement)?;
         }
-        if is_forwarded && let Some(object) = entry.get() {
-            self.note_trouble_in_backlog(object, report.opinion, &update);
+        if update.original.is_some()
+            && let Some(object) = entry.get()
+        {
+            update.note_shortened_trouble(object, report.opinion);
         }
         match placement {
             Placement::Vote(slot) => {
@@ -150,6 +150,9 @@ impl<S: Scenario> ScenarioProcessor<S> {
             && let Some(object) = entry.get_mut()
         {
             object.early_reports.get_or_insert_default().add(early);
+        }
+        if context.original.is_some() {
+            self.await_copies(report.record.key, context)?;
         }
         Ok(())
     }
@@ -223,7 +226,8 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let opinion = report.opinion;
         let agent_id = opinion.agent_id;
         if self.keys.is_some() {
-            self.check_not_forgotten(object, opinion, update.now_ms)?;
+            // The time of a copy is not signed.
+            self.check_not_forgotten(object, opinion, update.clock.now_ms)?;
         }
         // The fields of a check are not in the scenario's own schema. A report without them can still be about the
         // agent's unnamed check.
@@ -359,18 +363,14 @@ impl<S: Scenario> ScenarioProcessor<S> {
         opinion: &Opinion<'_, VoteOf<S>>,
     ) {
         let now_ms = update.now_ms;
-        let is_copy = update.is_copy;
-        // The copier marks only those reports as copies that were fresh when their agents wrote them.
-        let waited_for_copier = is_copy && self.has_source_topic;
-        let why = if is_copy {
-            "the report was older than --freshness when it was forwarded: check the agent's partitioner and clock"
-        } else {
-            "the report is older than --freshness: check the agent's clock"
-        };
+        let is_overtaken = update.is_overtaken(opinion);
         update.outputs.counts.late_reports += 1;
+        if is_overtaken {
+            update.note_late_trouble(object, opinion);
         // After an outage of Kafka, very many reports are late. So note at most one in each ms.
-        if !waited_for_copier && self.late_added_ms.replace(now_ms) != now_ms {
+        } else if self.late_added_ms.replace(now_ms) != now_ms {
             if let Some(activity) = &self.activity {
+                let why = "the report is older than --freshness: check the agent's clock";
                 activity.lost(opinion.agent_id, why, now_ms);
             }
             self.late.add(LateReport {
@@ -380,45 +380,11 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 at_ms: now_ms,
             });
         }
-        if let Some(activity) = &self.activity
-            && is_copy
-            && self.threshold.is_reached_by(opinion.verdict)
-            && !object.is_some_and(|object| object.had_alarm_at(opinion.observed_at_ms))
-        {
-            activity.missed(&hide_queries(opinion.object_id), now_ms);
-        }
-        self.warn_of_late(opinion, is_copy, now_ms);
-    }
-
-    /// Notes trouble that began and ended in a source topic while nothing was copied. Its reports may still be fresh, but they
-    /// arrive within moments of each other. So the incident seems to have had no length, or a rule that needs time misses it.
-    #[cold]
-    fn note_trouble_in_backlog(
-        &self,
-        object: &Object<S>,
-        opinion: &Opinion<'_, VoteOf<S>>,
-        update: &ObjectUpdate<'_, S>,
-    ) {
-        let Some(activity) = self.activity.as_ref().filter(|_| self.has_source_topic) else {
-            return;
-        };
-        let Some(trouble_ms) = object.trouble_observed_ms(opinion.agent_id) else {
-            return;
-        };
-        let ends_trouble =
-            !self.threshold.is_reached_by(opinion.verdict) && opinion.observed_at_ms > trouble_ms;
-        if ends_trouble
-            && !object.had_alarm_at(trouble_ms)
-            && update
-                .clock
-                .was_away(trouble_ms..opinion.observed_at_ms, update.now_ms)
-        {
-            activity.missed(&hide_queries(opinion.object_id), update.now_ms);
-        }
+        self.warn_of_late(opinion, is_overtaken, now_ms);
     }
 
     /// Logs at most one late report a minute that reports trouble, and one that does not.
-    fn warn_of_late(&self, opinion: &Opinion<'_, VoteOf<S>>, is_copy: bool, now_ms: i64) {
+    fn warn_of_late(&self, opinion: &Opinion<'_, VoteOf<S>>, is_overtaken: bool, now_ms: i64) {
         // Late reports that say "normal" must not hide the warning about late trouble.
         let is_trouble = self.threshold.is_reached_by(opinion.verdict);
         let warns_again_ms = &self.warns_again_ms[usize::from(is_trouble)];
@@ -428,7 +394,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 agent_id = opinion.agent_id,
                 object_id = &*hide_queries(opinion.object_id),
                 is_trouble,
-                was_forwarded = is_copy,
+                was_forwarded = is_overtaken,
                 age_s = now_ms.saturating_sub(opinion.observed_at_ms) / 1_000,
                 "a report is older than --freshness and does not count: the agent's clock is behind, or the report \
                  has reached its partition late"

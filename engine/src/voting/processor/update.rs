@@ -13,7 +13,8 @@ use super::{
 };
 use crate::{
     runtime::task::{
-        clock::LogClock, epoch::Outputs, objects::Objects, processor::Context, timers::Timers,
+        Original, clock::LogClock, epoch::Outputs, objects::Objects, processor::Context,
+        timers::Timers,
     },
     voting::{
         agents::changes::Suppressions,
@@ -31,8 +32,8 @@ pub(crate) struct ObjectUpdate<'a, S: Scenario> {
     pub(crate) suppressions: &'a Suppressions,
     /// The operator's command that changes the object, if any. It becomes part of the object's history.
     pub(crate) command: Option<HistoryCommand>,
-    /// Is the change a report that was forwarded from another partition?
-    pub(crate) is_copy: bool,
+    /// Set if the change is a copied report, or a timer that is due before that.
+    pub(crate) original: Option<Original>,
     /// Can all instances read rows with real numbers?
     pub(super) has_real_numbers: bool,
     /// Do all instances have [`Capability::SenderTimes`]?
@@ -56,7 +57,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             now_ms: context.now_ms,
             suppressions: processor.partition.present(),
             command: None,
-            is_copy: false,
+            original: context.original,
             has_real_numbers: context.all_have(Capability::RealNumbers),
             has_sender_times: context.all_have(Capability::SenderTimes),
             clock: context.clock,
@@ -85,7 +86,8 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         // Without a report or an override there is nothing to decide.
         let has_state = !object.is_only_silenced();
         let is_due = object.timer_ms.is_none_or(|due_ms| due_ms <= self.now_ms);
-        self.note_change(object, found.next_ms);
+        object.last_change = self.suppressions.last_change;
+        let expiry_ms = found.next_ms;
         // Before the timer is due, nothing can have expired, so most reports need not look at the other votes.
         if is_due {
             self.begin_grace(object);
@@ -94,6 +96,9 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             found.next_ms = self.next_expiry_ms(object);
         } else {
             self.postpone_timer(object, found.next_ms);
+        }
+        if let Some(original) = self.original {
+            object.note_copy(original, expiry_ms);
         }
         if has_state && (is_due || object.current.is_none()) {
             found.add(self.apply_silences(object, cause));
@@ -109,15 +114,6 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             self.publish(object);
         }
         self.schedule_timer(object, found, is_due);
-    }
-
-    /// Records in the object which mutes and silences it has seen, and until when a forwarded vote counts.
-    #[inline(always)]
-    fn note_change(&self, object: &mut Object<S>, expires_at_ms: Option<i64>) {
-        object.last_change = self.suppressions.last_change;
-        if self.is_copy {
-            object.note_copy(expires_at_ms);
-        }
     }
 
     /// Asks the scenario for its verdict, unless an operator has overridden it. Returns `true` if the object has a new

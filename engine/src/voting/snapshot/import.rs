@@ -20,6 +20,7 @@ use crate::{
     voting::{
         object::{
             CurrentState, Object, OverrideRow,
+            copies::CopiedVotes,
             grace::{AwaitedVote, GracePeriod},
             history::{HistoryEntry, TransitionHistory},
         },
@@ -170,7 +171,9 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             .map(|all| self.history(all))
             .transpose()?
             .flatten();
-        object.copy_expiry_ms = exported.copy_expiry_ms;
+        let ways = exported.copy_ways;
+        object.copies =
+            (exported.copy_expiry_ms).map(|expiry_ms| Box::new(CopiedVotes { expiry_ms, ways }));
         object.event_alarm = exported.event_alarm;
         object.early_reports = exported.early_reports;
         object.grace = exported.grace.map(|grace| Box::new(self.grace(grace)));

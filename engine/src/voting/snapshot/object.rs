@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::Vocabulary;
 use crate::voting::{
     object::{
-        early::EarlyReports, events::EventAlarm, exclusions::Exclusions, history::HistoryCommand,
+        copies::CopyWays, early::EarlyReports, events::EventAlarm, exclusions::Exclusions,
+        history::HistoryCommand,
     },
     silences::SilenceSchedule,
     votes::{
@@ -50,6 +51,8 @@ pub struct ExportedObject {
     pub(super) trouble_lasted_ms: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) copy_expiry_ms: Option<NonZeroI64>,
+    #[serde(default, skip_serializing_if = "CopyWays::is_default")]
+    pub(super) copy_ways: CopyWays,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) event_alarm: Option<Box<EventAlarm>>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -77,6 +77,10 @@ const PARAMETERS: &[(&str, &str)] = &[
         "Leaves out objects for which no instance answers.",
     ),
     (
+        "repeat",
+        "How often the tool repeats its alerts, such as `1m`. It applies until the hook has seen a repeat.",
+    ),
+    (
         "requests",
         "How many requests within a minute make a vote. By default, only very busy clients count.",
     ),

@@ -248,9 +248,19 @@ async fn without_append_times_a_backlog_counts_at_its_own_times() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn trouble_that_is_forwarded_too_late_is_mailed_with_its_object() -> Result<()> {
+async fn trouble_that_another_report_has_overtaken_is_mailed_with_its_object() -> Result<()> {
     run_test("forwarded-late", async |app| {
-        let service = app.state_service("a", &[("partitions", "2"), ("freshness", "30s")])?;
+        let mut service = app.state_service("a", &[("partitions", "2"), ("freshness", "30s")])?;
+        service.ready().await?;
+        let topics = app.topics()?;
+        topics.use_producer_timestamps(&[]).await?;
+        service.terminate().await?;
+        let wrong_partition = 1 - partition_of(b"shop.example", 2);
+        write_past_attack(app, "shop.example", wrong_partition).await?;
+        topics
+            .report(&report("shop.example", "z", Clear, 1))
+            .await?;
+        service.restart().await?;
         service.ready().await?;
         let catcher = MailCatcher::start(MailOptions::default()).await?;
         let smtp = format!("smtp://{}", catcher.address());
@@ -258,8 +268,6 @@ async fn trouble_that_is_forwarded_too_late_is_mailed_with_its_object() -> Resul
         let url = service.url().await?;
         let flags = [("service-url", url.as_str()), ("outage-after", "15s")];
         let _notifier = app.notifier("notifier", &smtp, routes, &flags)?;
-        let wrong_partition = 1 - partition_of(b"shop.example", 2);
-        write_past_attack(app, "shop.example", wrong_partition).await?;
         eventually("the warning", TIMEOUT, async || {
             let mails = catcher.wait_for_count(1, TIMEOUT).await?;
             let texts = Vec::from_iter(

@@ -85,7 +85,7 @@ async fn a_header_can_name_the_schema_and_headers_stay_with_their_record() -> Re
             let copy = copies.find(|r| r.partition == right).context("no record")?;
             let headers = headers_at(app, &names.reports, right, copy.offset)?;
             ensure!((headers[0].0 == "shared-state.time") == is_misrouted);
-            ensure!(headers[is_misrouted.into()..].starts_with(&trace));
+            ensure!(headers[2 * usize::from(is_misrouted)..].starts_with(&trace));
         }
 
         let (_, said) = app.command("state-service", &["backtest"]).await?;

@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use common::{
     kafka::partitioner::partition_of,
     schema::{
-        ObjectState, SITE_ATTACK_REPORT,
+        Cause, ObjectState, SITE_ATTACK_REPORT,
         SiteAttackVerdict::{self, Clear, UnderAttack},
     },
 };
@@ -247,6 +247,104 @@ async fn an_outage_of_the_service_ends_no_attack_whose_reports_are_forwarded() -
         ensure!(all[1].since_ms > expiry_ms + 10_000, "{expiry_ms}: {all:?}");
         let said = verify(app).await?;
         ensure!(!said.contains("Not checked"), "{said}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forwarded_attacks_keep_their_times_although_an_instance_is_killed_in_the_catch_up()
+-> Result<()> {
+    run_test("time-copies", async |app| {
+        let flags = [
+            ("partitions", "4"),
+            ("freshness", "8s"),
+            ("incident-ends-after", "1s"),
+        ];
+        let mut first = app.state_service("a", &flags)?;
+        first.ready().await?;
+        ensure!(first.terminate().await? == 0);
+
+        let topics = app.topics()?;
+        let reports = &topics.names().reports;
+        let encoder = topics.registry().encoder(reports, SITE_ATTACK_REPORT).await;
+        let sites = Vec::from_iter((0..12).map(|n| format!("s{n}.example")));
+        let send = async |verdict| {
+            for (site, agent) in sites.iter().flat_map(|site| [(site, "a"), (site, "b")]) {
+                let value = encoder.encode(&report(site, agent, verdict, 1))?;
+                let wrong = (partition_of(site.as_bytes(), 4) + 1) % 4;
+                let key = Some(site.as_bytes());
+                topics
+                    .produce(reports, Some(wrong.cast_signed()), key, Some(&value))
+                    .await?;
+            }
+            anyhow::Ok(common::now_ms())
+        };
+        let before_ms = common::now_ms();
+        let attacked_ms = send(UnderAttack).await?;
+        let ended_ms = send(Clear).await?;
+        let look = async || send(Clear).await;
+        until("the attacks are old", TIMEOUT, look, |at_ms| {
+            *at_ms > ended_ms + 12_000
+        })
+        .await?;
+
+        let second = app.state_service("b", &flags)?;
+        first.restart().await?;
+        first.ready().await?;
+        first.kill().await?;
+        first.restart().await?;
+        second.ready().await?;
+        for site in &sites {
+            let look = async || {
+                Ok(Vec::from_iter(
+                    topics.states_of(site).await?.into_iter().flatten(),
+                ))
+            };
+            let has_expired = |all: &Vec<ObjectState>| {
+                all.last().is_some_and(|last| {
+                    last.cause == Cause::Expiry && last.verdict == "UNDETERMINED"
+                })
+            };
+            let all = until(site, TIMEOUT, look, has_expired).await?;
+            let incident = all
+                .iter()
+                .filter_map(|state| state.incident.as_ref())
+                .next_back();
+            let incident = incident.context("no incident")?;
+            ensure!(
+                (before_ms..=attacked_ms).contains(&incident.began_ms),
+                "{all:?}"
+            );
+            ensure!(
+                incident
+                    .ended_ms
+                    .is_some_and(|at_ms| (attacked_ms..=ended_ms).contains(&at_ms)),
+                "{all:?}"
+            );
+        }
+        let said = verify(app).await?;
+        ensure!(!said.contains("Not checked"), "{said}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn verify_confirms_the_states_of_agents_with_fast_clocks() -> Result<()> {
+    run_test("time-fast", async |app| {
+        let service = app.state_service("a", &[("partitions", "1")])?;
+        service.ready().await?;
+        let topics = app.topics()?;
+        for agent in ["a", "b"] {
+            let mut early = report(SITE, agent, UnderAttack, 1);
+            early.observed_at_ms += 3_600_000;
+            topics.report(&early).await?;
+        }
+        states(&topics, 2).await?;
+        let look = async || verify(app).await;
+        let has_both = |said: &String| said.contains("Right: 2 transitions");
+        until("verify confirms both states", TIMEOUT, look, has_both).await?;
         Ok(())
     })
     .await

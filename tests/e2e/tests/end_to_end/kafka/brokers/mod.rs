@@ -67,7 +67,7 @@ pub(crate) fn admin(app: &Application) -> Result<AdminClient<DefaultClientContex
 
 /// Waits until `/readyz` says that the service is not ready, with a reason that contains all of `words`. Returns the
 /// reason.
-async fn not_ready(api: &Api, words: &[&str]) -> Result<String> {
+pub(crate) async fn not_ready(api: &Api, words: &[&str]) -> Result<String> {
     not_ready_within(TIMEOUT, api, words).await
 }
 

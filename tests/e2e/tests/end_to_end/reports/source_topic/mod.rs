@@ -17,7 +17,9 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use test_servers::Registry;
 
-const SCHEMA: &str = include_str!("../../../../../scenarios/payments/report.avsc");
+mod faults;
+
+const SCHEMA: &str = include_str!("../../../../../../scenarios/payments/report.avsc");
 const BANK: &str = "acme-bank";
 const REGIONS: [&str; 3] = ["eu", "us", "asia"];
 
@@ -301,7 +303,7 @@ async fn json_counts_and_other_records_are_dead_letters_that_name_their_origin()
         let service = probes.start(app, "a", "10m")?;
         problems(&service, &[]).await?;
         let registry = probes.topics.registry();
-        let command = json!({"object_id": BANK, "verdict": "FAILS", "issued_at_ms": now_ms()});
+        let command = json!({"object_id": BANK, "verdict": "FAILS", "issued_at_ms": now_ms(), "ends_with_incident": false});
         let command = registry
             .encoder(&probes.topic, SET_STATE)
             .await
@@ -413,7 +415,7 @@ async fn each_record_is_copied_once_although_the_copier_is_killed() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backlog_keeps_its_order_and_a_past_incident_is_named() -> Result<()> {
+async fn a_backlog_keeps_its_order_and_its_times() -> Result<()> {
     run_test("source-backlog", async |app| {
         let probes = Probes::create(app).await?;
         let mut service = probes.start(app, "a", "10m")?;
@@ -456,11 +458,13 @@ async fn a_backlog_keeps_its_order_and_a_past_incident_is_named() -> Result<()> 
         until_clock_shows(stopped_ms + 12_000).await?;
         probes.transact(app, &backlog, true)?;
         service.restart().await?;
-        let details = problems(&service, &["trouble_missed"]).await?;
-        ensure!(
-            details.contains("both") && !details.contains(BANK),
-            "{details}"
-        );
+        let look = async || probes.verdicts("both").await;
+        until("the backlog", TIMEOUT, look, |all| all.len() == 4).await?;
+        let incident = get(&service, "/v1/objects/both").await?["incident"].take();
+        let times = ["began_ms", "ended_ms"].map(|name| incident[name].as_i64());
+        let expected = [8_000, 9_000].map(|ms| Some(stopped_ms + ms));
+        ensure!(times == expected, "{stopped_ms}: {incident}");
+        problems(&service, &[]).await?;
         ensure!(probes.verdicts("both").await? == ["UNDETERMINED", "WORKS", "FAILS", "WORKS"]);
         ensure!(probes.verdicts("turns").await? == ["UNDETERMINED", "WORKS"]);
         ensure!(probes.verdicts(BANK).await? == ["UNDETERMINED", "FAILS"]);

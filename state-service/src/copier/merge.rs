@@ -1,0 +1,205 @@
+//! Decides which partition's record comes next. This code is pure, knows no topics, and its times are in ms since 1970.
+//!
+//! Kafka's client returns a backlog in large pieces of single partitions. If agents write to different partitions, their reports
+//! would then meet in another order than the one in which they were written, and could raise a false alarm or hide a true one.
+//!
+//! So the oldest fetched record waits as long as another partition may have an older one: in an open transaction, behind a
+//! quota, or on a broker that does not respond. An idle partition holds up nothing, because samples of its end show that it is idle.
+
+use std::ops::Range;
+
+use super::{ends::PartitionEnds, write_time::WriteTime};
+
+/// A record may be this much newer than the last sample of an idle partition; in ms. Live records thus wait for no sample.
+pub(super) const TOLERANCE_MS: i64 = 1_000;
+
+/// The records `R` of some partitions. Methods name a partition by its index.
+pub(super) struct Merge<R> {
+    partitions: Vec<MergedPartition<R>>,
+    /// The time of the newest record that was taken.
+    merged_ms: Option<i64>,
+}
+
+struct MergedPartition<R> {
+    next_offset: i64,
+    /// The record at `next_offset`, if it was fetched.
+    head: Option<R>,
+    /// The time of `head`, or else of the record before it.
+    record_ms: Option<i64>,
+    ends: PartitionEnds,
+}
+
+impl<R> MergedPartition<R> {
+    /// Is it certain enough that no record from before `at_ms` is still to be fetched?
+    fn is_fetched_until(&self, at_ms: i64) -> bool {
+        let sampled_ms = self.ends.read_until_ms().map(|ms| ms + TOLERANCE_MS);
+        self.head.is_some() || self.record_ms.max(sampled_ms) >= Some(at_ms)
+    }
+}
+
+impl<R> Merge<R> {
+    /// All records from before `read_until_ms` are known to be before `next_offsets`.
+    pub(super) fn new(next_offsets: impl Iterator<Item = i64>, read_until_ms: Option<i64>) -> Self {
+        let partition = |next_offset| MergedPartition {
+            next_offset,
+            head: None,
+            record_ms: None,
+            ends: PartitionEnds::new(read_until_ms),
+        };
+        Self {
+            partitions: next_offsets.map(partition).collect(),
+            merged_ms: None,
+        }
+    }
+
+    /// See [`PartitionEnds::add`].
+    pub(super) fn add_end(&mut self, index: usize, end: i64, asked_ms: Range<i64>) {
+        let partition = &mut self.partitions[index];
+        partition.ends.add(end, asked_ms);
+        partition.ends.reach(partition.next_offset);
+    }
+
+    pub(super) fn has_head(&self, index: usize) -> bool {
+        self.partitions[index].head.is_some()
+    }
+
+    /// Notes that a partition without a head has no more records before `offset`. Transactions and compaction leave such gaps.
+    pub(super) fn skip_to(&mut self, index: usize, offset: i64) {
+        let partition = &mut self.partitions[index];
+        partition.next_offset = offset.max(partition.next_offset);
+        partition.ends.reach(partition.next_offset);
+    }
+
+    /// What is known about the time of a partition's next record.
+    pub(super) fn write_time(
+        &self,
+        index: usize,
+        timestamp_ms: Option<i64>,
+        now_ms: i64,
+    ) -> WriteTime {
+        WriteTime {
+            timestamp_ms,
+            absent_ms: self.partitions[index].ends.read_until_ms(),
+            merged_ms: self.merged_ms,
+            now_ms,
+        }
+    }
+
+    /// See [`PartitionEnds::next_seen_ms`].
+    pub(super) fn next_seen_ms(&self, index: usize) -> Option<i64> {
+        self.partitions[index].ends.next_seen_ms()
+    }
+
+    /// Sets the next record of a partition without a head. A record without a time comes before all others.
+    pub(super) fn set_head(&mut self, index: usize, record: R, written_ms: Option<i64>) {
+        let partition = &mut self.partitions[index];
+        partition.head = Some(record);
+        partition.record_ms = written_ms;
+    }
+
+    /// The oldest record of all partitions, with its index. `None` if that is not known yet.
+    pub(super) fn oldest(&self, now_ms: i64) -> Option<(usize, &R)> {
+        let all = self.partitions.iter().enumerate();
+        let heads = all.filter_map(|(index, one)| Some((one.record_ms, index, one.head.as_ref()?)));
+        let (written_ms, index, record) = heads.min_by_key(|(written_ms, ..)| *written_ms)?;
+        // The record is in the future if the clock was set back.
+        let is_oldest = written_ms.is_none_or(|at_ms| {
+            let mut all = self.partitions.iter();
+            all.all(|one| one.is_fetched_until(at_ms.min(now_ms)))
+        });
+        is_oldest.then_some((index, record))
+    }
+
+    pub(super) fn take_head(&mut self, index: usize) -> Option<R> {
+        let partition = &mut self.partitions[index];
+        let record = partition.head.take()?;
+        self.merged_ms = self.merged_ms.max(partition.record_ms);
+        let next_offset = partition.next_offset + 1;
+        self.skip_to(index, next_offset);
+        Some(record)
+    }
+
+    /// For each partition, the offset after the records that were taken.
+    pub(super) fn next_offsets(&self) -> impl Iterator<Item = i64> {
+        self.partitions.iter().map(|one| one.next_offset)
+    }
+
+    /// All records that were written before this time were taken.
+    pub(super) fn read_until_ms(&self) -> Option<i64> {
+        let all = self.partitions.iter();
+        all.map(|one| one.ends.read_until_ms()).min().flatten()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW_MS: i64 = 1_000_000;
+
+    /// Each partition has the timestamps of its fetched records in seconds, and its end. All was read until second 100. Returns
+    /// the timestamps in the order of the merge, until it must wait.
+    fn merged(partitions: &[(&[i64], i64)]) -> Vec<i64> {
+        let mut merge = Merge::new(partitions.iter().map(|_| 0), Some(100_000));
+        let mut fetched = Vec::new();
+        for (index, (records, end)) in partitions.iter().enumerate() {
+            merge.add_end(index, *end, NOW_MS..NOW_MS);
+            fetched.push(records.iter());
+        }
+        let mut taken = Vec::new();
+        loop {
+            for (index, records) in fetched.iter_mut().enumerate() {
+                if !merge.has_head(index)
+                    && let Some(second) = records.next()
+                {
+                    let time = merge.write_time(index, Some(second * 1_000), NOW_MS);
+                    merge.set_head(index, *second, time.known_ms(|| None));
+                }
+            }
+            let Some((index, _)) = merge.oldest(NOW_MS) else {
+                return taken;
+            };
+            taken.extend(merge.take_head(index));
+        }
+    }
+
+    #[test]
+    fn a_backlog_is_merged_by_time_and_an_idle_partition_holds_up_nothing() {
+        let order = merged(&[(&[110, 140], 2), (&[], 0), (&[120, 130, 150], 3)]);
+        assert_eq!(order, [110, 120, 130, 140, 150]);
+    }
+
+    #[test]
+    fn no_record_passes_one_that_is_known_to_wait() {
+        assert_eq!(merged(&[(&[], 1), (&[120], 1)]), [0; 0]);
+        assert_eq!(merged(&[(&[130], 2), (&[120, 999], 2)]), [120, 130]);
+    }
+
+    #[test]
+    fn a_wrong_timestamp_neither_holds_its_partition_back_nor_moves_other_records() {
+        for wrong in [0, 50, 9_999] {
+            let order = merged(&[(&[110, wrong, 130, 150], 4), (&[120, 140], 2)]);
+            assert_eq!(order, [110, wrong, 120, 130, 140, 150]);
+        }
+    }
+
+    #[test]
+    fn the_markers_at_the_end_of_a_partition_are_skipped() {
+        let mut merge = Merge::new([0, 0].into_iter(), None);
+        merge.add_end(0, 3, NOW_MS..NOW_MS);
+        merge.set_head(1, "record", Some(500_000));
+        assert_eq!(merge.oldest(NOW_MS), None);
+        merge.skip_to(0, 3);
+        assert_eq!(merge.oldest(NOW_MS), Some((1, &"record")));
+    }
+
+    #[test]
+    fn a_partition_whose_end_is_no_longer_sampled_does_not_count_as_idle() {
+        for (sampled_ms, is_idle) in [(NOW_MS - TOLERANCE_MS, true), (NOW_MS - 5_000, false)] {
+            let mut merge = Merge::new([0, 0].into_iter(), None);
+            merge.add_end(0, 0, sampled_ms..sampled_ms);
+            merge.set_head(1, (), Some(NOW_MS));
+            assert_eq!(merge.oldest(NOW_MS).is_some(), is_idle);
+        }
+    }
+}
