@@ -28,6 +28,7 @@
 //! a minute, so that no vote expires earlier because of its pace.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use common::schema::{
@@ -180,6 +181,21 @@ impl Object {
             .expiries()
             .fold(self.published.as_ref()?.since_ms, i64::max);
         (self.override_.is_none() && !self.was_attacked).then_some(idle_ms)
+    }
+
+    /// The latest time that a report has, in ms since 1970.
+    pub fn newest_ms(&self) -> Option<i64> {
+        let times = self.checks.iter().map(|heard| heard.vote.observed_at_ms);
+        times.max()
+    }
+
+    /// Lets the checks that expire during `time` expire at its start.
+    pub fn expire_early(&mut self, time: RangeInclusive<i64>) {
+        for heard in &mut self.checks {
+            if time.contains(&heard.expiry_ms) {
+                Arc::make_mut(heard).expiry_ms = *time.start();
+            }
+        }
     }
 
     /// The last override, until an operator ends it or its expiry is published.
@@ -439,6 +455,14 @@ impl Rules {
             .valid_until_ms
             .map(|until_ms| until_ms - report.observed_at_ms);
         let lifetime_ms = validity_ms.map_or(self.freshness_ms, |ms| ms.min(self.max_validity_ms));
+        // A copy can be overtaken by a newer check of its agent. If that has expired already, the copy does not count.
+        let mut all = object.iter().flat_map(|object| &object.checks);
+        let is_outdated = all.any(|other| {
+            other.vote.agent_id == report.agent_id
+                && other.expiry_ms <= at_ms
+                && other.order() >= (observed_at_ms, report.sequence)
+        });
+        let latest_ms = if is_outdated { at_ms } else { i64::MAX };
         #[allow(
             clippy::cast_possible_truncation,
             reason = "the soak sends small whole numbers"
@@ -454,7 +478,7 @@ impl Rules {
             },
             check: check.clone(),
             has_end: is_attack && validity_ms == Some(lifetime_ms),
-            expiry_ms: observed_at_ms + lifetime_ms,
+            expiry_ms: latest_ms.min(observed_at_ms + lifetime_ms),
             rate: rate.filter(|_| is_attack),
             bytes: Arc::clone(bytes),
         }

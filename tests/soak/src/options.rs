@@ -30,8 +30,8 @@ pub struct Options {
     /// Seed of the faults, their targets and the written records; default: a new one, which is printed
     #[arg(long, env = "SOAK_SEED", value_name = "NUMBER")]
     pub seed: Option<u64>,
-    /// Which faults: kinds (kill, zombie, drop-end-txn) or families (process, network, answers, brokers, disk, agents);
-    /// default: all
+    /// Which faults: kinds (kill, zombie, drop-end-txn) or families (process, network, answers, brokers, disk, agents,
+    /// source); default: all
     #[arg(
         long,
         env = "SOAK_FAULTS",
@@ -46,7 +46,7 @@ pub struct Options {
     /// Run this `state-service` of an earlier release as the first instance, as during an upgrade
     #[arg(long, env = "SOAK_BESIDE", value_name = "FILE", value_parser = |path: &str| std::fs::canonicalize(path))]
     pub beside: Option<PathBuf>,
-    /// Write half of the ordinary reports to a foreign topic, which the instances copy
+    /// Write half of the ordinary reports to a foreign topic, which the instances copy, and add its faults
     #[arg(long, env = "SOAK_SOURCE_TOPIC", conflicts_with = "beside")]
     pub source_topic: bool,
     /// Brokers; with three, each partition has three replicas, and a fault that kills a leader is possible
@@ -91,8 +91,11 @@ impl Options {
         let asked: Vec<Kind> = self.faults.iter().flatten().copied().collect();
         let wanted = |fault: &&Fault| {
             let chosen = asked.is_empty() || asked.contains(&fault.kind);
-            // The copier would write into the part of the log that is cut.
-            let is_excluded = self.source_topic && fault.kind == Kind::LogCut;
+            let is_excluded = match self.source_topic {
+                // The copier would write into the part of the log that is cut.
+                true => fault.kind == Kind::LogCut,
+                false => fault.family == "source",
+            };
             chosen && !is_excluded && usize::from(self.brokers) >= fault.brokers
         };
         Fault::ALL

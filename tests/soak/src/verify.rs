@@ -42,7 +42,8 @@ const IN_EVENTS: [fn(&mut IncidentEvent); 10] = [
 /// In a cluster that `is_mixed` with an earlier release, it must only find no differences, because it checks nothing there.
 pub(crate) async fn run(app: &Application, is_mixed: bool) -> Result<Vec<Finding>> {
     let verify = async |more: &[&str]| {
-        let arguments = [&["verify", "--since", "7d"], more].concat();
+        let skew = format!("--max-skew={}ms", crate::world::MAX_SKEW.as_millis());
+        let arguments = [&["verify", "--since", "7d", &skew], more].concat();
         let (code, said) = app.command("state-service", &arguments).await?;
         println!("verify: {said}");
         anyhow::Ok((code, said))

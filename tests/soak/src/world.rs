@@ -28,7 +28,7 @@ use crate::writer::Writer;
 const FRESHNESS: Duration = Duration::from_secs(5);
 const MAX_VALIDITY: Duration = Duration::from_secs(8);
 const FORGET_AFTER: Duration = Duration::from_secs(3);
-const MAX_SKEW: Duration = Duration::from_secs(3);
+pub(crate) const MAX_SKEW: Duration = Duration::from_secs(3);
 const QUORUM: usize = 2;
 const OBJECTS: usize = 120;
 const AGENTS: usize = 5;

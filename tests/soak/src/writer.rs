@@ -156,6 +156,13 @@ impl Writer {
         self.shared.history.lock().idle_command(partition, now_ms())
     }
 
+    /// Generates up to `count` reports for the foreign topic, which the caller must write.
+    pub fn foreign_reports(&self, count: u32) -> Vec<Write> {
+        let mut history = self.shared.history.lock();
+        let reports = (0..count).filter_map(|_| history.foreign_report(now_ms()));
+        reports.collect()
+    }
+
     /// Writes a record, also while the writer is paused.
     pub fn send(&self, write: Option<Write>) {
         self.shared.send(&self.producer, write);

@@ -110,7 +110,7 @@ impl ChainRun {
         Ok(())
     }
 
-    /// An attack begins and ends while the service is stopped. Its reports must be forwarded, so they lose their times.
+    /// An attack begins and ends while the service is stopped. Its reports must be forwarded, and later direct ones overtake them.
     pub(super) async fn attack_during_stop(&mut self) -> Result<()> {
         let sites = PAIRS[3].routed_sites();
         for site in &sites {

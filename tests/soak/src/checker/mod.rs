@@ -13,7 +13,7 @@
 //! - [`api`]: the answers of all instances equal the model.
 //! - [`stores`]: every store on disk equals the changelog up to its position.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,8 +55,8 @@ pub mod transitions;
 pub use finding::{Class, Finding};
 
 /// An expiry that was due more than this time ago must have been processed when the checker runs. Otherwise, it counts
-/// as lost.
-pub const GRACE: Duration = Duration::from_secs(3);
+/// as lost. That includes the wait for copies.
+pub const GRACE: Duration = Duration::from_secs(6);
 
 /// The application that is checked, and its Kafka cluster.
 #[derive(Clone, Debug)]
@@ -83,6 +83,8 @@ pub struct Checker {
     source: Tail,
     foreign: Option<Tail>,
     copies: Copies,
+    /// See [`Stretch::originals`].
+    originals: HashMap<(i32, i64), i64>,
     states: Tail,
     letters: Tail,
     rows: Tail,
@@ -108,6 +110,7 @@ impl Checker {
         Ok(Self {
             foreign: place.has_source_topic.then(foreign).transpose()?,
             copies: Copies::default(),
+            originals: HashMap::new(),
             state: Decoder::new(STATE)?,
             dead_letter: Decoder::new(DEAD_LETTER)?,
             source: tail(&names.reports)?,
@@ -190,6 +193,7 @@ impl Checker {
         let grace_ms = i64::try_from(GRACE.as_millis())?;
         let stretch = Stretch {
             source: &source,
+            originals: &std::mem::take(&mut self.originals),
             outputs: &outputs,
             rejected: &letters,
             complete_ms,

@@ -43,17 +43,20 @@ impl Checker {
         let mut source = source::Stretch::new();
         let mut rest = Rest::default();
         loop {
-            let new = self.source.advance()?;
+            let new = self.source.advance_with_originals()?;
             // The service goes on writing ticks.
-            let is_at_rest = rest.is_at_rest(new.iter().filter(|one| !one.is_tick()).count());
-            for record in new {
+            let is_at_rest = rest.is_at_rest(new.iter().filter(|(one, _)| !one.is_tick()).count());
+            for (record, original_ms) in new {
+                let place = (record.partition, record.offset);
+                self.originals
+                    .extend(original_ms.map(|at_ms| (place, at_ms)));
                 if !record.is_tick() {
                     self.source_ends.insert(record.partition, record.offset + 1);
                 }
                 let judged = self.reader.judge(&record)?;
                 if self.copies.count(&record) || matches!(judged, source::Judged::Position) {
                     self.ledger.wrote(vec![Written {
-                        at: Some((record.partition, record.offset)),
+                        at: Some(place),
                         content: content(record.key.as_deref(), record.value.as_deref()),
                     }]);
                 }

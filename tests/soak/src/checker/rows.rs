@@ -222,7 +222,12 @@ fn is_last_report(slot: &AgentVote, heard: &[Arc<Heard>]) -> bool {
             last.is_some_and(|last| {
                 let (at_ms, sequence) = last.order();
                 let highest = sequence + i64::from(last.has_end);
-                slot.observed_at_ms == at_ms && (sequence..=highest).contains(&slot.sequence)
+                // Of the checks with the same time, it keeps one that has reported the attack.
+                let attacks = heard.iter().filter(|one| one.is_attack());
+                let mut orders = attacks.map(|one| one.order());
+                slot.observed_at_ms == at_ms
+                    && ((sequence..=highest).contains(&slot.sequence)
+                        || orders.any(|order| order == (at_ms, slot.sequence)))
             })
         }
     }

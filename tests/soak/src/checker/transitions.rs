@@ -41,6 +41,8 @@ pub struct Transitions {
 pub struct Stretch<'s> {
     /// New records of the reports topic. All of them have been processed.
     pub source: &'s [(Record, Judged)],
+    /// For each copy among them, by partition and offset: the time of its original.
+    pub originals: &'s HashMap<(i32, i64), i64>,
     /// New records of the states topic.
     pub outputs: &'s [Published],
     /// New dead letters.
@@ -177,7 +179,7 @@ impl Transitions {
         let clock = self.clocks.entry(record.partition).or_default();
         let at_ms = clock.advance(record.timestamp_ms?, self.rules.max_validity_ms);
         if matches!(judged, Judged::Tick) {
-            clock.tick(at_ms, self.rules.max_validity_ms);
+            clock.tick(copied_until_ms(record));
         }
         let (id, change) = match judged {
             Judged::Tick | Judged::Position | Judged::Misrouted(_) | Judged::Bad(_) => return None,
@@ -189,7 +191,14 @@ impl Transitions {
                 (id, change)
             }
         };
+        let original_ms = stretch.originals.get(&(record.partition, record.offset));
+        let original_ms = original_ms.filter(|_| matches!(change, Change::Report(..)));
         let input = Input {
+            // An earlier release forgets how far the copies have come.
+            copy_ms: original_ms.map(|ms| match self.is_mixed {
+                true => at_ms.min(*ms),
+                false => clock.time_of_copy(*ms),
+            }),
             offset: record.offset,
             change: change.clone(),
             at_ms,
@@ -221,4 +230,10 @@ impl Transitions {
         let advanced = timeline.advance(&world, inputs, outputs).err();
         advanced.or_else(|| timeline.overdue(&world, stretch.complete_ms, grace_ms))
     }
+}
+
+/// What a tick says about the copies.
+fn copied_until_ms(tick: &Record) -> Option<i64> {
+    let content: serde_json::Value = serde_json::from_slice(tick.value.as_deref()?).ok()?;
+    content["copied_until_ms"].as_i64()
 }

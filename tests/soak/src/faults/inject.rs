@@ -8,7 +8,7 @@ use e2e::api::Cluster;
 use e2e::{Service, TIMEOUT};
 use serde::Serialize;
 
-use super::{Kind, agents, answers, brokers, disk, network, process};
+use super::{Kind, agents, answers, brokers, disk, network, process, source};
 use crate::instance::Instance;
 use crate::now_ms;
 use crate::plan::Step;
@@ -23,7 +23,7 @@ pub struct Done {
     pub from_ms: i64,
     /// When the cluster had recovered, or when the soak stopped waiting for that, in ms since 1970.
     pub to_ms: i64,
-    /// Name of the instance that was broken; `None` for faults of brokers and agents.
+    /// Name of the instance that was broken; `None` for faults of brokers, agents and the source topic.
     pub victim: Option<String>,
     /// Details of the fault for the report.
     pub note: String,
@@ -112,6 +112,12 @@ pub async fn inject(world: &World, step: &Step) -> Done {
             done.note = agents::clock(world, step).await;
             Ok(())
         }
+        Kind::OpenTransaction => source::open_transaction(world, step)
+            .await
+            .map(|note| done.note = note),
+        Kind::Quota => source::quota(world, step)
+            .await
+            .map(|note| done.note = note),
         _ => on_instance(world, step, &mut done).await,
     };
     done.to_ms = now_ms();

@@ -10,6 +10,7 @@ mod log_cut;
 mod network;
 pub(crate) mod outage;
 mod process;
+mod source;
 
 use std::fmt;
 
@@ -66,6 +67,10 @@ pub enum Kind {
     CorruptStore,
     /// The clock of an agent is wrong for a while.
     AgentClock,
+    /// A transaction stays open in the source topic for a while.
+    OpenTransaction,
+    /// A quota slows the copier of the source topic for a while.
+    Quota,
 }
 
 /// A kind of fault with its properties.
@@ -104,7 +109,7 @@ const fn fault(
 
 impl Fault {
     /// All faults that the soak can inject.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 25] = [
         fault(Kind::Kill, "kill", "process", 12, (0, 2_500)),
         fault(Kind::Zombie, "zombie", "process", 8, (2_500, 5_000)),
         fault(Kind::Leave, "leave", "process", 6, (0, 2_000)),
@@ -170,6 +175,14 @@ impl Fault {
         fault(Kind::FullDisk, "full-disk", "disk", 1, (0, 1_000)),
         fault(Kind::CorruptStore, "corrupt-store", "disk", 4, (0, 500)),
         fault(Kind::AgentClock, "agent-clock", "agents", 4, (500, 4_000)),
+        fault(
+            Kind::OpenTransaction,
+            "open-transaction",
+            "source",
+            8,
+            (500, 14_000),
+        ),
+        fault(Kind::Quota, "quota", "source", 3, (3_000, 12_000)),
     ];
 
     /// The properties of this kind of fault.

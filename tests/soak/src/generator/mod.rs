@@ -158,6 +158,13 @@ impl History {
         }
     }
 
+    /// Generates a report for the foreign topic; `None` if there is none to write at this time.
+    pub fn foreign_report(&mut self, now_ms: i64) -> Option<Write> {
+        let report = self.report(now_ms)?;
+        self.foreign(&report)
+            .filter(|_| report.observed_at_ms <= now_ms)
+    }
+
     /// A report for the foreign topic, with its agent as the key. It is never sent again.
     fn foreign(&self, report: &SiteAttackReport) -> Option<Write> {
         let agent = report.agent_id.as_bytes();

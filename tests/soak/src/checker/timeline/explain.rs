@@ -68,10 +68,11 @@ impl Timeline {
             Some(input) => {
                 let from_ms = place.now_ms.max(input.at_ms);
                 what += &format!(
-                    "the source record at offset {}, {:?}, processed at {from_ms}, should have had the \
+                    "the source record at offset {}, {:?}, processed at {from_ms} (as a copy: {:?}), should have had the \
                      effect {effect:?}",
                     input.offset,
                     Short(&input.change),
+                    input.copy_ms,
                 );
             }
             None => what += "all source records are accounted for",

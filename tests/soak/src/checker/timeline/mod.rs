@@ -25,6 +25,7 @@ use common::schema::{Cause, ObjectState};
 use super::{Class, clock::Clock};
 use crate::model::{Change, Effect, Object, Rules};
 
+mod copies;
 mod explain;
 
 /// An earlier release reads the wall clock before it waits for records, so its time can be behind theirs by this much, in ms.
@@ -39,6 +40,8 @@ pub struct Input {
     pub change: Change,
     /// The clock of the partition at this record, in ms since 1970.
     pub at_ms: i64,
+    /// If the record is a copied report: the earliest time at which it takes effect.
+    pub copy_ms: Option<i64>,
 }
 
 /// A record of the states topic about the object.
@@ -73,7 +76,7 @@ impl Input {
 struct Place {
     /// Number of outputs that the search has explained.
     used: usize,
-    /// Time of the last step, in ms since 1970. All later steps have this time or a later one.
+    /// Time of the last step, in ms since 1970. Only a copy can have an earlier time.
     now_ms: i64,
     object: Option<Object>,
 }
@@ -293,6 +296,12 @@ impl Timeline {
         wanted: &Effect,
     ) -> Option<Place> {
         let apply = |at_ms| self.apply(world, place, input, wanted, at_ms);
+        if let Some(copy_ms) = input.copy_ms {
+            let mut times = place.times_of_copy(world, copy_ms, input.at_ms, wanted);
+            return times.find_map(|at_ms| {
+                self.apply(world, &place.set_back_to(at_ms), input, wanted, at_ms)
+            });
+        }
         // An earlier release rejects a report from a fast clock.
         if !world.is_mixed || input.is_early(world.rules) {
             return apply(input.at_ms);

@@ -101,6 +101,7 @@ fn history(seed: u64, records: usize, forgets: bool) -> History {
             offset: i64::try_from(offset).unwrap(),
             change,
             at_ms,
+            copy_ms: None,
         });
     }
     let end_ms = driver.now_ms() + 200;
