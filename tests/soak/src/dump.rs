@@ -5,21 +5,22 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use e2e::Application;
 use serde_json::json;
 
 use crate::checker::Finding;
 use crate::faults::inject::Done;
+use crate::tail::Tail;
+use crate::world::World;
 
 /// Writes the faults, the findings and the records of all topics to files, one in each line.
 ///
 /// # Errors
 /// A topic cannot be read, or a file cannot be written.
-pub(crate) async fn write(
+pub(crate) fn write(
     folder: &Path,
     faults: &[Done],
     findings: &[Finding],
-    app: &Application,
+    world: &World,
 ) -> Result<()> {
     let lines = |name: &str, lines: Vec<String>| {
         let path = folder.join(name);
@@ -34,8 +35,7 @@ pub(crate) async fn write(
         "findings.txt",
         findings.iter().map(ToString::to_string).collect(),
     )?;
-    let topics = app.topics()?;
-    let names = app.names();
+    let names = world.app.names();
     for topic in [
         &names.reports,
         &names.states,
@@ -44,13 +44,14 @@ pub(crate) async fn write(
         &names.instances,
         &names.plans,
     ] {
-        let records = topics.read(topic).await?;
-        let records = records.into_iter().map(|record| {
+        let records = Tail::new(&world.client, topic)?.advance_with_originals()?;
+        let records = records.into_iter().map(|(record, original_ms)| {
             let text = |bytes: &Option<Vec<u8>>| bytes.as_deref().map(shown);
             json!({
                 "partition": record.partition,
                 "offset": record.offset,
                 "timestamp_ms": record.timestamp_ms,
+                "original_ms": original_ms,
                 "key": text(&record.key),
                 "value": text(&record.value),
             })

@@ -275,7 +275,7 @@ impl Run {
 
     /// Writes everything that can help to find the cause of a failure into the folder.
     async fn keep(&self, folder: &std::path::Path) {
-        let kept = dump::write(folder, &self.done, &self.findings, &self.world.app).await;
+        let kept = dump::write(folder, &self.done, &self.findings, &self.world);
         if let Err(error) = kept {
             println!("not everything could be kept: {error:#}");
         }

@@ -50,6 +50,8 @@ pub struct Trouble {
 pub struct World {
     /// The Kafka cluster. A fault of a broker holds the lock, so that only one broker is broken at a time.
     pub kafka: tokio::sync::Mutex<Kafka>,
+    /// The settings with which the soak itself reaches Kafka.
+    pub client: KafkaArgs,
     /// The application under test.
     pub app: Application,
     /// All instances of the application, except those that join later.
@@ -140,6 +142,7 @@ impl World {
         let mut world = Self {
             brokers: kafka.brokers(),
             kafka: tokio::sync::Mutex::new(kafka),
+            client,
             app,
             instances: Vec::new(),
             writer,

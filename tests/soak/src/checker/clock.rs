@@ -23,10 +23,10 @@ impl Clock {
             self.add_grace(before_ms + 1..timestamp_ms + validity_ms);
         }
         let now_ms = *self.now_ms.insert(before_ms.max(timestamp_ms));
-        // While copies are far behind, their votes are awaited. Any object can have such votes.
-        let overdue_ms = self.complete_ms.map(|at_ms| at_ms + MAX_GAP_MS + 1);
-        if let Some(overdue_ms) = overdue_ms.filter(|at_ms| *at_ms <= now_ms) {
-            self.add_grace(overdue_ms..now_ms + validity_ms.max(MAX_GAP_MS));
+        // While copies are far behind, their votes are awaited. Any object can have such votes, and the copies then
+        // take effect in the whole time of the lag.
+        if let Some(from_ms) = self.complete_ms.filter(|at_ms| now_ms - at_ms > MAX_GAP_MS) {
+            self.add_grace(from_ms..now_ms + validity_ms.max(MAX_GAP_MS));
         }
         now_ms
     }
@@ -80,6 +80,6 @@ fn a_copy_is_dated_between_the_last_complete_time_and_its_arrival() {
     let times = [10_000, 17_000, 30_000].map(|at_ms| clock.time_of_copy(at_ms));
     assert_eq!(times, [15_000, 17_000, 20_000]);
     clock.advance(26_000, 8_000);
-    let ends = [25_000, 25_001].map(|at_ms| clock.after_grace_ms(at_ms));
-    assert_eq!(ends, [25_000, 36_000]);
+    let ends = [14_999, 15_000].map(|at_ms| clock.after_grace_ms(at_ms));
+    assert_eq!(ends, [14_999, 36_000]);
 }
