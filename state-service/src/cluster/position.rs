@@ -86,7 +86,7 @@ impl CommandOutcome {
         };
         let (name, detail) = why.split_once(": ").unwrap_or(("", &why));
         Self::Rejected {
-            reason: Reason::ALL.into_iter().find(|known| known.name() == name),
+            reason: Reason::named(name),
             detail: detail.to_owned(),
         }
     }

@@ -210,9 +210,10 @@ impl OfflineApp {
                 found.extend(letter.map(|letter| {
                     let content = fingerprint(letter.key.as_deref(), letter.value.as_deref());
                     let place = (letter.partition.unsigned_abs(), letter.offset, content);
-                    let mut reasons = Reason::ALL.into_iter();
-                    let reason = reasons.find(|reason| reason.name() == letter.reason);
-                    (place, reason.unwrap_or(Reason::Refused))
+                    (
+                        place,
+                        Reason::named(&letter.reason).unwrap_or(Reason::Refused),
+                    )
                 }));
                 Ok(())
             })?;

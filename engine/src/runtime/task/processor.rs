@@ -343,6 +343,12 @@ impl Reason {
         )
     }
 
+    /// The reason that has this [name](Self::name).
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|reason| reason.name() == name)
+    }
+
     /// All reasons.
     pub const ALL: [Self; 17] = [
         Self::WrongMagicByte,

@@ -1,18 +1,22 @@
 //! Runs the replay and the comparison of `verify` on the topics of a twin.
 
-use std::{collections::BTreeSet, ops::RangeInclusive, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+    sync::Arc,
+};
 
 use anyhow::ensure;
 use common::{
     avro::Schema,
     kafka::record::TopicRecord,
-    schema::{IncidentEvent, ObjectState},
+    schema::{DeadLetter, IncidentEvent, ObjectState},
 };
 use itertools::Itertools as _;
 
 use super::{
     NEW_RULES, Twins,
-    run::{CHANGELOG, INCIDENTS, STATES},
+    run::{CHANGELOG, DEAD_LETTERS, INCIDENTS, STATES},
 };
 use crate::{
     runtime::{
@@ -33,6 +37,8 @@ use crate::{
 struct TwinReports<'t, S: Scenario> {
     twins: &'t Twins<S>,
     log: &'t [TopicRecord],
+    /// The reasons of the dead letters, by the offsets of their records.
+    refusals: BTreeMap<i64, Reason>,
     /// The first offset that the retention has left.
     first: i64,
     next: usize,
@@ -53,7 +59,7 @@ impl<S: Scenario> ReplayInput<S> for TwinReports<'_, S> {
     fn next_before(&mut self, end: i64) -> anyhow::Result<Option<(TopicRecord, Option<Reason>)>> {
         let record = self.log.get(self.next).filter(|record| record.offset < end);
         self.next += usize::from(record.is_some());
-        Ok(record.map(|record| (record.clone(), None)))
+        Ok(record.map(|record| (record.clone(), self.refusals.get(&record.offset).copied())))
     }
 
     fn original(&self) -> Option<Original> {
@@ -111,6 +117,7 @@ impl<S: Scenario> Twins<S> {
         let mut reports = TwinReports {
             twins: self,
             log,
+            refusals: self.refusals(records)?,
             first,
             next: 0,
         };
@@ -162,6 +169,16 @@ impl<S: Scenario> Twins<S> {
             "verify misses a mistake in record {at}"
         );
         Ok(())
+    }
+
+    fn refusals(&self, records: &[TopicRecord]) -> anyhow::Result<BTreeMap<i64, Reason>> {
+        let mut refusals = BTreeMap::new();
+        for record in records.iter().filter(|record| record.topic == DEAD_LETTERS) {
+            let value = record.value.as_deref().unwrap_or_default();
+            let letter: DeadLetter = self.decode(value).map_err(anyhow::Error::msg)?;
+            refusals.extend(Reason::named(&letter.reason).map(|reason| (letter.offset, reason)));
+        }
+        Ok(refusals)
     }
 
     /// The timestamps of the commits that `verify` cannot check, even with all records.
