@@ -1,6 +1,6 @@
 //! A copied or forwarded report takes effect at the time of its original.
 
-use common::schema::Incident;
+use common::schema::{CheckFields, Incident};
 
 use super::*;
 use crate::{
@@ -216,4 +216,34 @@ fn a_copied_vote_expires_only_when_the_copies_of_that_time_have_arrived() {
         (&*published.verdict, published.since_ms),
         (UNDETERMINED, T0 + FRESHNESS_MS)
     );
+}
+
+#[test]
+fn an_overtaken_copy_does_not_replace_a_newer_report_of_its_agent() {
+    let probe = CheckFields::named("probe");
+    // The agent's clock is a little ahead, or its newer report is hidden behind a more serious check.
+    for (ahead_ms, arrived_ms, has_checks) in
+        [(9 * SECOND, 5 * SECOND, false), (0, 20 * SECOND, true)]
+    {
+        let mut driver = driver(majority::Rules::default());
+        let newer = report("a", Clear, T0 + arrived_ms + ahead_ms, 3);
+        let older = report("a", UnderAttack, T0 + SECOND, 2);
+        if has_checks {
+            driver.report(SITE, &report("a", UnderAttack, T0, 1));
+            driver.advance_to(T0 + arrived_ms);
+            driver.report_check(SITE, &newer, &probe);
+            driver
+                .written_at(T0 + SECOND)
+                .report_check(SITE, &older, &probe);
+        } else {
+            driver.advance_to(T0 + SECOND);
+            driver.report(SITE, &report("b", Clear, T0, 1));
+            driver.advance_to(T0 + arrived_ms);
+            driver.report(SITE, &newer);
+            driver.written_at(T0 + SECOND).report(SITE, &older);
+        }
+        let votes = driver.object_state(SITE).unwrap().votes;
+        let expected = if has_checks { 1 } else { 3 };
+        assert_eq!(votes[0].sequence, expected, "with checks: {has_checks}");
+    }
 }

@@ -75,8 +75,8 @@ impl<S: Scenario> ScenarioProcessor<S> {
             return Ok(());
         }
         let admitted = match entry.get() {
-            Some(object) => self.admit_check(object, agent_id, check, now_ms),
-            None => self.admit_check(&Object::new(self.threshold), agent_id, check, now_ms),
+            Some(object) => self.admit_check(object, agent_id, check, update),
+            None => self.admit_check(&Object::new(self.threshold), agent_id, check, update),
         };
         match admitted {
             Ok(check) => {
@@ -173,15 +173,15 @@ impl<S: Scenario> ScenarioProcessor<S> {
         object: &Object<S>,
         agent_id: &str,
         check: Check,
-        now_ms: i64,
+        update: &ObjectUpdate<'_, S>,
     ) -> Result<Check, CheckRefusal> {
         let freshness_ms = self.scenario.freshness_ms();
         object.admit_check(
             agent_id,
             check,
             freshness_ms,
-            now_ms,
-            self.latest_ms(now_ms),
+            update.now_ms,
+            self.latest_stored_ms(update),
         )
     }
 

@@ -2,7 +2,7 @@
 
 use common::{process::time::other_unit, schema::Capability};
 
-use super::ScenarioProcessor;
+use super::{ScenarioProcessor, update::ObjectUpdate};
 use crate::{
     runtime::task::processor::{Context, Failure, Reason, Rejected, TaskRequest},
     voting::{
@@ -16,6 +16,12 @@ impl<S: Scenario> ScenarioProcessor<S> {
     /// The latest time that a report keeps at `now_ms`.
     pub(super) fn latest_ms(&self, now_ms: i64) -> i64 {
         now_ms.saturating_add(self.max_skew_ms)
+    }
+
+    /// A stored report with a later time comes from a clock that was ahead. A copy can take effect long before the partition's
+    /// time, so its own time would make the reports that have overtaken it look like that.
+    pub(super) fn latest_stored_ms(&self, update: &ObjectUpdate<'_, S>) -> i64 {
+        self.latest_ms(update.now_ms.max(update.clock.now_ms))
     }
 
     /// The time from which a report counts that is dated after [`Self::latest_ms`]. It follows the agent's stored reports, even

@@ -241,7 +241,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             VoteOutcome::Newer(position) => position,
             VoteOutcome::Repeated => return Ok(Placement::Repeated),
             VoteOutcome::Outdated => {
-                match object.vote_from_the_future(agent_id, self.latest_ms(update.now_ms)) {
+                match object.vote_from_the_future(agent_id, self.latest_stored_ms(update)) {
                     Some(position) => position,
                     None => return Ok(Placement::Outdated),
                 }
