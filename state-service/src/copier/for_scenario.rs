@@ -44,10 +44,11 @@ impl Meaning for ForScenario {
     }
 
     fn own_time_ms(&self, original: &Original) -> Option<i64> {
-        match self.content_of(original) {
-            Ok(SourceContent::Report(report)) => Some(report.observed_at_ms),
-            _ => None,
-        }
+        let Ok(SourceContent::Report(report)) = self.content_of(original) else {
+            return None;
+        };
+        // A report in JSON that names no time has got the one that we have estimated.
+        Some(report.observed_at_ms).filter(|at_ms| *at_ms != original.time.best_ms(None))
     }
 
     fn history_ms(&self) -> Option<i64> {

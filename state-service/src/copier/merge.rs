@@ -8,7 +8,10 @@
 
 use std::ops::Range;
 
-use super::{ends::PartitionEnds, write_time::WriteTime};
+use super::{
+    ends::PartitionEnds,
+    write_time::{MergeTime, WriteTime},
+};
 
 /// A record may be this much newer than the last sample of an idle partition; in ms. Live records thus wait for no sample.
 pub(super) const TOLERANCE_MS: i64 = 1_000;
@@ -25,15 +28,25 @@ struct MergedPartition<R> {
     /// The record at `next_offset`, if it was fetched.
     head: Option<R>,
     /// The time of `head`, or else of the record before it.
-    record_ms: Option<i64>,
+    record_time: Option<MergeTime>,
     ends: PartitionEnds,
 }
 
 impl<R> MergedPartition<R> {
+    fn order_ms(&self) -> Option<i64> {
+        self.record_time.map(|time| time.order_ms)
+    }
+
     /// Is it certain enough that no record from before `at_ms` is still to be fetched?
     fn is_fetched_until(&self, at_ms: i64) -> bool {
-        let sampled_ms = self.ends.read_until_ms().map(|ms| ms + TOLERANCE_MS);
-        self.head.is_some() || self.record_ms.max(sampled_ms) >= Some(at_ms)
+        if self.head.is_some() || self.order_ms() >= Some(at_ms) {
+            return true;
+        }
+        let has_more = self.ends.next_seen_ms().is_some();
+        self.ends.read_until_ms().is_some_and(|until_ms| {
+            // A record from before the sample was shipped late, and those that wait here may be even older.
+            at_ms <= until_ms + TOLERANCE_MS && !(has_more && at_ms < until_ms)
+        })
     }
 }
 
@@ -43,7 +56,7 @@ impl<R> Merge<R> {
         let partition = |next_offset| MergedPartition {
             next_offset,
             head: None,
-            record_ms: None,
+            record_time: None,
             ends: PartitionEnds::new(read_until_ms),
         };
         Self {
@@ -91,19 +104,20 @@ impl<R> Merge<R> {
     }
 
     /// Sets the next record of a partition without a head. A record without a time comes before all others.
-    pub(super) fn set_head(&mut self, index: usize, record: R, written_ms: Option<i64>) {
+    pub(super) fn set_head(&mut self, index: usize, record: R, time: Option<MergeTime>) {
         let partition = &mut self.partitions[index];
         partition.head = Some(record);
-        partition.record_ms = written_ms;
+        partition.record_time = time;
     }
 
     /// The oldest record of all partitions, with its index. `None` if that is not known yet.
     pub(super) fn oldest(&self, now_ms: i64) -> Option<(usize, &R)> {
         let all = self.partitions.iter().enumerate();
-        let heads = all.filter_map(|(index, one)| Some((one.record_ms, index, one.head.as_ref()?)));
-        let (written_ms, index, record) = heads.min_by_key(|(written_ms, ..)| *written_ms)?;
+        let heads =
+            all.filter_map(|(index, one)| Some((one.order_ms(), index, one.head.as_ref()?)));
+        let (order_ms, index, record) = heads.min_by_key(|(order_ms, ..)| *order_ms)?;
         // The record is in the future if the clock was set back.
-        let is_oldest = written_ms.is_none_or(|at_ms| {
+        let is_oldest = order_ms.is_none_or(|at_ms| {
             let mut all = self.partitions.iter();
             all.all(|one| one.is_fetched_until(at_ms.min(now_ms)))
         });
@@ -113,7 +127,8 @@ impl<R> Merge<R> {
     pub(super) fn take_head(&mut self, index: usize) -> Option<R> {
         let partition = &mut self.partitions[index];
         let record = partition.head.take()?;
-        self.merged_ms = self.merged_ms.max(partition.record_ms);
+        let written_ms = partition.record_time.map(|time| time.written_ms);
+        self.merged_ms = self.merged_ms.max(written_ms);
         let next_offset = partition.next_offset + 1;
         self.skip_to(index, next_offset);
         Some(record)
@@ -137,6 +152,13 @@ mod tests {
 
     const NOW_MS: i64 = 1_000_000;
 
+    fn at(written_ms: i64) -> MergeTime {
+        MergeTime {
+            written_ms,
+            order_ms: written_ms,
+        }
+    }
+
     /// Each partition has the timestamps of its fetched records in seconds, and its end. All was read until second 100. Returns
     /// the timestamps in the order of the merge, until it must wait.
     fn merged(partitions: &[(&[i64], i64)]) -> Vec<i64> {
@@ -153,7 +175,7 @@ mod tests {
                     && let Some(second) = records.next()
                 {
                     let time = merge.write_time(index, Some(second * 1_000), NOW_MS);
-                    merge.set_head(index, *second, time.known_ms(|| None));
+                    merge.set_head(index, *second, time.in_merge(|| None));
                 }
             }
             let Some((index, _)) = merge.oldest(NOW_MS) else {
@@ -184,10 +206,18 @@ mod tests {
     }
 
     #[test]
+    fn records_that_were_shipped_late_keep_the_order_of_their_timestamps() {
+        assert_eq!(merged(&[(&[10, 30], 2), (&[20, 40], 2)]), [10, 20, 30, 40]);
+        for later in [20, 95] {
+            assert_eq!(merged(&[(&[10], 2), (&[later], 1)]), [10]);
+        }
+    }
+
+    #[test]
     fn the_markers_at_the_end_of_a_partition_are_skipped() {
         let mut merge = Merge::new([0, 0].into_iter(), None);
         merge.add_end(0, 3, NOW_MS..NOW_MS);
-        merge.set_head(1, "record", Some(500_000));
+        merge.set_head(1, "record", Some(at(500_000)));
         assert_eq!(merge.oldest(NOW_MS), None);
         merge.skip_to(0, 3);
         assert_eq!(merge.oldest(NOW_MS), Some((1, &"record")));
@@ -198,7 +228,7 @@ mod tests {
         for (sampled_ms, is_idle) in [(NOW_MS - TOLERANCE_MS, true), (NOW_MS - 5_000, false)] {
             let mut merge = Merge::new([0, 0].into_iter(), None);
             merge.add_end(0, 0, sampled_ms..sampled_ms);
-            merge.set_head(1, (), Some(NOW_MS));
+            merge.set_head(1, (), Some(at(NOW_MS)));
             assert_eq!(merge.oldest(NOW_MS).is_some(), is_idle);
         }
     }

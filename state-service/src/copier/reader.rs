@@ -248,11 +248,11 @@ impl<'q> OrderedReader<'q> {
         self.merge.skip_to(index, message.offset());
         let timestamp_ms = message.timestamp().to_millis();
         let time = self.merge.write_time(index, timestamp_ms, now_ms());
-        let written_ms = time.known_ms(|| {
+        let in_merge = time.in_merge(|| {
             let original = self.schemas.original(&message, time, Duration::ZERO);
             self.meaning.own_time_ms(&original.ok()?)
         });
-        self.merge.set_head(index, (message, time), written_ms);
+        self.merge.set_head(index, (message, time), in_merge);
     }
 
     /// `None` if the oldest record is not known yet, or waits for its schema.

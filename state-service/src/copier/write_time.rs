@@ -18,20 +18,48 @@ pub(crate) struct WriteTime {
     pub(super) now_ms: i64,
 }
 
+/// The times of a record that the merge needs.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct MergeTime {
+    pub(super) written_ms: i64,
+    /// Equal to `written_ms`, unless the timestamp is too early to be right. That may be the time of an event which was shipped
+    /// late, so it still decides the order.
+    pub(super) order_ms: i64,
+}
+
 impl WriteTime {
-    /// The record's timestamp, unless that is demonstrably wrong. Then the time that the record's content names, unless that is
-    /// wrong too. Then the time that the reader has reached, if it has reached any.
-    pub(super) fn known_ms(&self, own_ms: impl FnOnce() -> Option<i64>) -> Option<i64> {
-        let best_ms = self
-            .if_plausible(self.timestamp_ms)
-            .or_else(|| self.if_plausible(own_ms()))
-            .or(self.absent_ms.max(self.merged_ms));
-        best_ms.map(|at_ms| at_ms.min(self.now_ms))
+    /// `None` if nothing is known about the time. `own_ms` is the time that the record's content names.
+    pub(super) fn in_merge(&self, own_ms: impl FnOnce() -> Option<i64>) -> Option<MergeTime> {
+        if let Some(written_ms) = self.plausible_ms(own_ms) {
+            return Some(MergeTime {
+                written_ms,
+                order_ms: written_ms,
+            });
+        }
+        let written_ms = self.reached_ms()?;
+        let order_ms = self.timestamp_ms.unwrap_or(written_ms).min(written_ms);
+        Some(MergeTime {
+            written_ms,
+            order_ms,
+        })
     }
 
-    /// Like [`Self::known_ms`], with the present as the last resort.
+    /// The record's timestamp, unless that is demonstrably wrong. Then the time that the record's content names, unless that is
+    /// wrong too. Then the time that the reader has reached, and as the last resort the present.
     pub(super) fn best_ms(&self, own_ms: Option<i64>) -> i64 {
-        self.known_ms(|| own_ms).unwrap_or(self.now_ms)
+        let known_ms = self.plausible_ms(|| own_ms).or(self.reached_ms());
+        known_ms.unwrap_or(self.now_ms)
+    }
+
+    fn plausible_ms(&self, own_ms: impl FnOnce() -> Option<i64>) -> Option<i64> {
+        let at_ms = self
+            .if_plausible(self.timestamp_ms)
+            .or_else(|| self.if_plausible(own_ms()))?;
+        Some(at_ms.min(self.now_ms))
+    }
+
+    fn reached_ms(&self) -> Option<i64> {
+        Some(self.absent_ms.max(self.merged_ms)?.min(self.now_ms))
     }
 
     fn if_plausible(&self, at_ms: Option<i64>) -> Option<i64> {
@@ -76,6 +104,6 @@ fn any_past_timestamp_is_plausible_at_the_first_start() {
             merged_ms: None,
             now_ms: 200_000,
         };
-        assert_eq!(time.known_ms(|| None), expected);
+        assert_eq!(time.in_merge(|| None).map(|one| one.written_ms), expected);
     }
 }

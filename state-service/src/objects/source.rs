@@ -126,8 +126,8 @@ impl ObjectService {
             is_strict: false,
             has_bad_bytes: str::from_utf8(value).is_err(),
             arrived_ms: written_ms,
-            // Of two reports from the same millisecond, the later one nearly always wins.
-            index: usize::try_from(offset % 1_000)?,
+            // A whole backlog can get the same time if its timestamps are wrong. The later report then still wins.
+            index: usize::try_from(offset % 1_000_000)?,
         };
         match self.check_report(fields, &origin) {
             Ok(report) => Ok(SourceContent::Report(SourceReport {
