@@ -176,6 +176,7 @@ impl Run {
         self.report.records = checker.checked();
         self.report.twins = checker.twins();
         let (with_ends, unknown) = checker.with_ends();
+        let (objects, suspended) = checker.suspended();
         self.checker = Some(checker);
         self.found(found);
         self.report.rounds += 1;
@@ -194,6 +195,7 @@ impl Run {
         println!(
             "{unknown} of {with_ends} objects with announced ends are not covered by the model"
         );
+        println!("{suspended} of {objects} objects are not covered since a copy was overtaken");
         Ok(())
     }
 

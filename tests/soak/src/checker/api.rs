@@ -82,7 +82,7 @@ pub fn check(
     findings
 }
 
-/// Are both states equal, apart from votes, evidence, incident and `why`? An instance returns the current ones, but a
+/// Are both states equal, apart from votes, evidence, incident, `why` and `kept_until_ms`? An instance returns the current ones, but a
 /// published state has those of its transition.
 fn same(published: &ObjectState, answered: &ObjectState) -> bool {
     let (votes, evidence) = (answered.votes.clone(), answered.evidence.clone());
@@ -91,6 +91,7 @@ fn same(published: &ObjectState, answered: &ObjectState) -> bool {
         evidence,
         incident: answered.incident.clone(),
         why: answered.why.clone(),
+        kept_until_ms: answered.kept_until_ms,
         ..published.clone()
     } == *answered
 }

@@ -46,6 +46,7 @@ pub mod dead_letters;
 mod finding;
 pub mod ledger;
 mod offsets;
+mod overtaking;
 pub mod rows;
 pub mod source;
 pub mod stores;
@@ -147,6 +148,11 @@ impl Checker {
     /// Number of objects with announced ends, and how many of them the model could not follow to the end.
     pub fn with_ends(&self) -> (usize, usize) {
         self.transitions.with_ends()
+    }
+
+    /// See [`Transitions::suspended`].
+    pub fn suspended(&self) -> (usize, usize) {
+        self.transitions.suspended()
     }
 
     /// Waits until all records are processed, and checks everything that is new since the last round. `written` must

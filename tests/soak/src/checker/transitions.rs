@@ -9,6 +9,7 @@ use super::{
     Class, Finding,
     clock::Clock,
     dead_letters::DeadLetters,
+    overtaking::Overtaking,
     source::Judged,
     timeline::{Input, Output, Timeline, Unexplained, World},
 };
@@ -29,6 +30,9 @@ pub struct Transitions {
     clocks: HashMap<i32, Clock>,
     /// Objects with a finding. They are not checked further, because the first difference would cause others.
     broken: HashSet<String>,
+    overtaking: Overtaking,
+    /// Objects that the model could not follow after a copy was overtaken. They are checked again once they were deleted.
+    suspended: HashSet<String>,
     /// The objects with announced ends. The value is `true` if an earlier release may have processed one. That release
     /// turns the end into a vote, so such an object is not checked further.
     with_ends: HashMap<String, bool>,
@@ -62,6 +66,8 @@ impl Transitions {
             timelines: BTreeMap::new(),
             clocks: HashMap::new(),
             broken: HashSet::new(),
+            overtaking: Overtaking::default(),
+            suspended: HashSet::new(),
             with_ends: HashMap::new(),
             late_ms: 0,
             expiries: 0,
@@ -83,8 +89,18 @@ impl Transitions {
             .collect()
     }
 
-    /// Is the object no longer checked, because it has a finding or the model cannot follow it?
+    /// Does the model not know the object's votes?
     pub fn is_broken(&self, id: &str) -> bool {
+        self.is_dropped(id) || self.suspended.contains(id) || self.overtaking.is_recent(id)
+    }
+
+    /// Number of objects, and how many of them are not checked at present because of an overtaken copy.
+    pub fn suspended(&self) -> (usize, usize) {
+        (self.timelines.len(), self.suspended.len())
+    }
+
+    /// Is the object no longer checked, because it has a finding or an earlier release has processed it?
+    fn is_dropped(&self, id: &str) -> bool {
         self.broken.contains(id) || self.with_ends.get(id) == Some(&true)
     }
 
@@ -106,6 +122,7 @@ impl Transitions {
         for (id, (partition, _)) in &self.timelines {
             work.insert(id.clone(), (*partition, Vec::new(), Vec::new()));
         }
+        self.overtaking.begin_round();
         for (record, judged) in stretch.source {
             let Some((id, input)) = self.input(stretch, record, judged) else {
                 continue;
@@ -144,6 +161,10 @@ impl Transitions {
             if let Some(unexplained) =
                 self.object(stretch, grace_ms, &id, partition, &inputs, &outputs)
             {
+                if self.overtaking.is_recent(&id) {
+                    self.suspended.insert(id);
+                    continue;
+                }
                 findings.push(Finding {
                     class: unexplained.class,
                     check: CHECK,
@@ -181,6 +202,11 @@ impl Transitions {
         if matches!(judged, Judged::Tick) {
             clock.tick(copied_until_ms(record));
         }
+        let original_ms = stretch.originals.get(&(record.partition, record.offset));
+        if !matches!(judged, Judged::Tick | Judged::Misrouted(_)) {
+            self.overtaking
+                .add(record.key_text(), at_ms, original_ms.copied());
+        }
         let (id, change) = match judged {
             Judged::Tick | Judged::Position | Judged::Misrouted(_) | Judged::Bad(_) => return None,
             Judged::Good(id, change) => (id, change),
@@ -191,7 +217,6 @@ impl Transitions {
                 (id, change)
             }
         };
-        let original_ms = stretch.originals.get(&(record.partition, record.offset));
         let original_ms = original_ms.filter(|_| matches!(change, Change::Report(..)));
         let input = Input {
             // An earlier release forgets how far the copies have come.
@@ -215,7 +240,7 @@ impl Transitions {
         inputs: &[Input],
         outputs: &[Output],
     ) -> Option<Unexplained> {
-        if self.is_broken(id) {
+        if self.is_dropped(id) {
             return None;
         }
         let unknown = Clock::default();
@@ -225,6 +250,12 @@ impl Transitions {
             until_ms: stretch.until_ms,
             is_mixed: self.is_mixed,
         };
+        if self.suspended.contains(id) {
+            let timeline = Timeline::after_deletion(id, &world, inputs, outputs)?;
+            self.timelines.insert(id.to_owned(), (partition, timeline));
+            self.suspended.remove(id);
+            return None;
+        }
         let timeline = self.timelines.entry(id.to_owned());
         let (_, timeline) = timeline.or_insert_with(|| (partition, Timeline::new(id)));
         let advanced = timeline.advance(&world, inputs, outputs).err();

@@ -151,7 +151,7 @@ impl History {
                 // The copier itself would reject a report from the future.
                 let can_be_copied = self.shape.has_source_topic && report.observed_at_ms <= now_ms;
                 if can_be_copied && self.random.percent(50) {
-                    return self.foreign(&report);
+                    return self.foreign(report);
                 }
                 self.sent(report)
             }
@@ -161,17 +161,21 @@ impl History {
     /// Generates a report for the foreign topic; `None` if there is none to write at this time.
     pub fn foreign_report(&mut self, now_ms: i64) -> Option<Write> {
         let report = self.report(now_ms)?;
-        self.foreign(&report)
-            .filter(|_| report.observed_at_ms <= now_ms)
+        let is_in_future = report.observed_at_ms > now_ms;
+        self.foreign(report).filter(|_| !is_in_future)
     }
 
     /// A report for the foreign topic, with its agent as the key. It is never sent again.
-    fn foreign(&self, report: &SiteAttackReport) -> Option<Write> {
+    fn foreign(&mut self, mut report: SiteAttackReport) -> Option<Write> {
+        // No other record can overtake the copies about these objects, so the model must explain all their states.
+        if self.random.percent(60) {
+            report.object_id += ".only-copies.example";
+        }
         let agent = report.agent_id.as_bytes();
         Some(Write {
             partition: i32::try_from(partition_of(agent, FOREIGN_PARTITIONS)).ok()?,
             key: Some(agent.to_vec()),
-            value: self.with_check(report)?.value,
+            value: self.with_check(&report)?.value,
             is_foreign: true,
         })
     }

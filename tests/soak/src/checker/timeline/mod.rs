@@ -115,6 +115,21 @@ impl Timeline {
         }
     }
 
+    /// The timeline that begins when the object was last deleted, if that explains the remaining states.
+    pub fn after_deletion(
+        id: &str,
+        world: &World<'_>,
+        inputs: &[Input],
+        outputs: &[Output],
+    ) -> Option<Self> {
+        let is_deletion = |input: &Input| matches!(input.change, Change::Delete);
+        let deletion = inputs.iter().rposition(is_deletion)?;
+        let tombstone = outputs.iter().rposition(|one| one.state.is_none())?;
+        let mut timeline = Self::new(id);
+        let advanced = timeline.advance(world, &inputs[deletion + 1..], &outputs[tombstone + 1..]);
+        advanced.is_ok().then_some(timeline)
+    }
+
     /// The object after all explained records, by one explanation; `None` if it does not exist.
     pub fn object(&self) -> Option<&Object> {
         self.ends[0].object.as_ref()
