@@ -9,11 +9,11 @@
 
 # The workspace without its code. Later steps are cached by what comes out of this one, which is the same until a manifest
 # changes.
-FROM rust:1.95-bookworm AS skeleton
+FROM rust:1.100-bookworm AS skeleton
 COPY . /whole
 RUN /whole/scripts/skeleton.sh /src
 
-FROM rust:1.95-bookworm AS libraries
+FROM rust:1.100-bookworm AS libraries
 ARG PROFILE=first-look
 WORKDIR /src
 COPY --from=skeleton /src .
@@ -50,7 +50,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
  && mkdir /scenarios && for program in $SCENARIOS; do cp "target/$PROFILE/$program" /scenarios; done
 
 # Small and not optimised, so that deploy/compose/up.sh can check the settings before the long build.
-FROM rust:1.95-bookworm AS build-installer
+FROM rust:1.100-bookworm AS build-installer
 WORKDIR /src
 COPY --from=skeleton /src .
 COPY deploy/installer deploy/installer
@@ -104,7 +104,7 @@ ENV HOME=/var/lib/shared-state
 ENTRYPOINT ["tini", "-s", "--"]
 
 # The registry and the Java that the tests run. Apicurio's own image needs an x86-64-v3 processor.
-FROM rust:1.95-bookworm AS registry-files
+FROM rust:1.100-bookworm AS registry-files
 COPY scripts/fetch.sh scripts/downloads.txt /scripts/
 RUN sed -i '/\.jar$/d' /scripts/downloads.txt \
  && /scripts/fetch.sh servers >/paths && . /paths \

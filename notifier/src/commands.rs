@@ -318,7 +318,7 @@ fn change(text: &str) -> Result<TransitionPattern, String> {
 async fn refused(args: RefusedArgs) -> Result<ExitCode> {
     for RefusedMessage { place, letter, .. } in read_refused(&args).await? {
         let at = jiff::Timestamp::from_millisecond(letter.failed_at_ms)?;
-        let at = at.to_zoned(args.settings.config.zone(None));
+        let at = at.to_zoned_datetime(args.settings.config.zone(None));
         let at = at.strftime("%Y-%m-%d %H:%M:%S %Z");
         writeln!(io::stdout(), "{place}  {at}  {}", letter.detail)?;
     }

@@ -63,8 +63,8 @@ impl ApplicationLabels {
 }
 
 impl IntoLabels for ApplicationLabels {
-    fn into_labels(self) -> Vec<Label> {
-        self.0
+    fn into_labels(self) -> metrics::LabelSet {
+        self.0.into_labels()
     }
 }
 

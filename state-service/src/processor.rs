@@ -86,7 +86,6 @@ impl<S: Service> StateKind for ServiceKind<S> {
 
 /// The complete `main` of a service: reads the settings, runs until SIGTERM or Ctrl-C, and logs errors. It also has
 /// the commands `dead-letters`, `export`, `import`, `repartition`, `reset` and `validate`.
-#[must_use]
 pub fn main<S: Service>() -> ExitCode {
     if let Err(code) = reject_other_scenario(S::NAME, Config::<S>::command) {
         return code;

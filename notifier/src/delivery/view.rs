@@ -641,7 +641,7 @@ impl ZonedClock {
         let Ok(time) = Timestamp::from_millisecond(ms) else {
             return format!("{ms} ms since 1970");
         };
-        let time = time.to_zoned(self.0.clone());
+        let time = time.to_zoned_datetime(self.0.clone());
         time.strftime("%Y-%m-%d %H:%M:%S %Z").to_string()
     }
 }

@@ -248,7 +248,7 @@ impl RecipientCase<'_> {
                 .routes
                 .iter()
                 .find_map(|route| route.settings.contact.clone()),
-            alert: Some(alert).filter(|_| self.kind != RecipientKind::Person),
+            alert: (self.kind != RecipientKind::Person).then_some(alert),
             replaced,
             is_acknowledgement: reason == NotifyReason::Acknowledged,
             subject: tracked.subject.clone(),

@@ -1,7 +1,7 @@
 # The image of this scenario, for the installation on one machine and for Kubernetes. Run ./setup.sh first.
 # With --build-arg PROFILE=first-look, the build is much faster, and the program is many times slower.
 
-FROM rust:1.95-bookworm AS libraries
+FROM rust:1.100-bookworm AS libraries
 ARG PROFILE=release
 COPY .shared-state /shared-state
 WORKDIR /shared-state

@@ -19,7 +19,6 @@ struct CheckArgs {
 }
 
 /// Like [`main`](crate::main), but runs the scenario that `--scenario` names instead of `S`, if there is one.
-#[must_use]
 pub fn main_with_files<S: Scenario>() -> ExitCode {
     let invocation = Invocation::of_process(CliCommand::value_variants());
     let run = || {

@@ -171,7 +171,6 @@ impl Invocation {
 /// The complete `main` of a state service: reads the settings, runs until SIGTERM or Ctrl-C, and logs errors. It also
 /// has the commands `backtest`, `verify`, `dead-letters`, `export`, `import`, `repartition`, `reset` and `validate`.
 /// A panic ends the process.
-#[must_use]
 pub fn main<S: Scenario>() -> ExitCode {
     if let Err(code) = reject_other_scenario(S::name(), Config::<S>::command) {
         return code;

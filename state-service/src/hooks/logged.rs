@@ -83,7 +83,7 @@ impl Vote {
             more_fields: &more_fields,
         };
         let start = to.len();
-        *to = postcard::to_extend(&logged, std::mem::take(to)).expect("a vector has room");
+        postcard::to_extend(&logged, to).expect("a vector has room");
         xxh3_64(&to[start..])
     }
 }

@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 
 /// Returns the path of a program of this workspace, such as `state-service`. It is in the folder of the running
-/// program, or for a test in the parent folder.
+/// program, or for a test in the folder of its profile.
 ///
 /// Under `cargo test` and `cargo run`, builds all programs first. So a test never uses an outdated program.
 /// `scripts/test.sh` has built them already, and says so with `E2E_SKIP_BUILD`.
@@ -51,8 +51,9 @@ fn build(cargo: &Path, programs: &str, folder: &Path) -> Result<()> {
 
 fn folder_of(program: &Path) -> Option<&Path> {
     let folder = program.parent()?;
-    if folder.ends_with("deps") {
-        return folder.parent();
+    // Cargo puts a test into `build/PACKAGE/HASH/out`.
+    if folder.ends_with("out") {
+        return folder.ancestors().nth(4);
     }
     Some(folder)
 }
@@ -93,10 +94,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tests_find_the_programs_one_folder_up() {
+    fn tests_find_the_programs_of_their_profile() {
         for (program, folder) in [
             ("/w/target/debug/demo", "/w/target/debug"),
-            ("/w/target/debug/deps/demo-0123", "/w/target/debug"),
+            (
+                "/w/target/debug/build/demo/0123/out/demo-0123",
+                "/w/target/debug",
+            ),
             ("/usr/bin/demo", "/usr/bin"),
         ] {
             assert_eq!(folder_of(Path::new(program)), Some(Path::new(folder)));

@@ -321,7 +321,7 @@ impl<'b> Messages<'b> {
 
     /// Calls `on` for each run of records from the same partition, with the partition and the keys.
     pub fn for_each_run(self, mut on: impl FnMut(u32, &mut dyn Iterator<Item = &'b [u8]>)) {
-        let keys: SmallVec<[_; LOOK_AHEAD]> = self.keys().collect();
+        let keys: SmallVec<_, LOOK_AHEAD> = self.keys().collect();
         // Another core has written the keys, so they are not in this core's cache. Reading a byte of each key first
         // lets the cache misses overlap.
         for (_, key) in &keys {

@@ -183,7 +183,7 @@ impl Memtables {
         let earlier_changes = self.active.changes;
         let mut rows = rows.peekable();
         while rows.peek().is_some() {
-            let some = SmallVec::<[_; LOOK_AHEAD]>::from_iter(rows.by_ref().take(LOOK_AHEAD));
+            let some = SmallVec::<_, LOOK_AHEAD>::from_iter(rows.by_ref().take(LOOK_AHEAD));
             let objects = some
                 .iter()
                 .map(|(key, _)| *key)

@@ -34,7 +34,7 @@ impl<K: Copy + Serialize> Run<K> {
         let mut bytes = Vec::with_capacity(capacity);
         for (key, record) in records {
             first.get_or_insert(key);
-            bytes = postcard::to_extend(&(key, record.len()), bytes).map_err(io::Error::other)?;
+            postcard::to_extend(&(key, record.len()), &mut bytes).map_err(io::Error::other)?;
             bytes.extend_from_slice(record);
         }
         Ok(Self { first, bytes })

@@ -102,9 +102,9 @@ impl ClockRow {
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.push(LAYOUT);
-        *out = postcard::to_extend(
+        postcard::to_extend(
             &(self, Unused::new(), self.rules_meaning, self.clock.copies),
-            std::mem::take(out),
+            out,
         )
         .unwrap_or_else(|error| unreachable!("a row serialises: {error}"));
     }

@@ -201,7 +201,7 @@ impl SourcePositions {
     /// Adds the rows of all offsets that have changed to an epoch, sorted by key. `own_next` is the offset in the task's own
     /// partition, if it has changed.
     pub(super) fn close_epoch(&mut self, own_next: Option<i64>, rows: &mut Rows) {
-        let mut moved = SmallVec::<[(u32, i64); 4]>::new();
+        let mut moved = SmallVec::<(u32, i64), 4>::new();
         if let Some(next) = own_next {
             rows.push(&[SOURCE], Some(&next.to_be_bytes()));
             moved.push((self.own, next));

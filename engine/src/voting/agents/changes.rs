@@ -97,8 +97,7 @@ impl ChangeQueue {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.len() >= MAX_CHANGES
-            || postcard::to_allocvec(self).is_ok_and(|row| row.len() >= MAX_BYTES)
+        self.len() >= MAX_CHANGES || postcard::to_vec(self).is_ok_and(|row| row.len() >= MAX_BYTES)
     }
 
     /// The time of the oldest change.

@@ -3,7 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use self::changes::{ChangeQueue, Suppressions};
-use super::silences::PatternSilences;
+use super::{
+    row_part::{ReadError, append},
+    silences::PatternSilences,
+};
 use crate::runtime::store::{Store, keys::PROCESSOR};
 
 pub mod activity;
@@ -48,13 +51,14 @@ impl PartitionRow {
             0 => &self.progress,
             _ => &ChangeProgress::Unknown,
         };
-        let mut row = postcard::to_extend(&(mutes, &self.replays, progress), vec![ROW_LAYOUT]);
+        let mut row = vec![ROW_LAYOUT];
+        append(&mut row, &(mutes, &self.replays, progress));
         if self.queue.was_used() {
-            row = row.and_then(|row| postcard::to_extend(&(silences, &self.queue), row));
+            append(&mut row, &(silences, &self.queue));
         } else if !silences.is_empty() || silences.changed_ms != 0 {
-            row = row.and_then(|row| postcard::to_extend(silences, row));
+            append(&mut row, silences);
         }
-        row.unwrap_or_else(|error| unreachable!("a row serialises: {error}"))
+        row
     }
 
     pub(crate) fn decode(row: Option<&[u8]>) -> Result<Self, String> {
@@ -65,7 +69,7 @@ impl PartitionRow {
         }
     }
 
-    fn read(mut rest: &[u8]) -> postcard::Result<Self> {
+    fn read(mut rest: &[u8]) -> Result<Self, ReadError> {
         let mut row = Self::default();
         ((row.present.mutes, row.replays), rest) = postcard::take_from_bytes(rest)?;
         (row.progress, rest) =

@@ -6,7 +6,7 @@ use common::schema::{Action, Basis, Cause};
 use serde::{Deserialize, Serialize};
 
 use super::CurrentState;
-use crate::voting::votes::packed;
+use crate::voting::{row_part::append, votes::packed};
 
 /// Maximum number of transitions that a history keeps.
 const MAX_TRANSITIONS: usize = 20;
@@ -159,8 +159,8 @@ impl TransitionHistory {
             self.packed.drain(..end);
             self.count -= 1;
         }
-        let bytes = postcard::to_extend(transition, Vec::with_capacity(USUAL_BYTES))
-            .unwrap_or_else(|error| unreachable!("a transition serialises: {error}"));
+        let mut bytes = Vec::with_capacity(USUAL_BYTES);
+        append(&mut bytes, transition);
         packed::put_bytes(&mut self.packed, &bytes);
         self.count += 1;
     }

@@ -25,6 +25,7 @@ use crate::{
     voting::{
         agents::changes::ChangeId,
         object::history::TransitionHistory,
+        row_part::{append, append_with_length},
         scenario::{Scenario, VoteOf},
         silences::SilenceSchedule,
         votes::{
@@ -86,10 +87,6 @@ type Extras = (
 
 impl<S: Scenario> Value for Object<S> {
     fn encode(&self, out: &mut Vec<u8>) {
-        /// Serialising plain data cannot fail.
-        fn cannot<T>(error: postcard::Error) -> T {
-            unreachable!("a row serialises: {error}")
-        }
         if self.grace.is_some()
             || self.checks.is_some()
             || self.schedule.is_some()
@@ -100,18 +97,15 @@ impl<S: Scenario> Value for Object<S> {
             || self.override_.is_some()
             || self.early_reports.is_some()
         {
-            self.put_sections(out).unwrap_or_else(cannot);
+            self.put_sections(out);
         }
         if let Some(exclusions) = &self.exclusions {
             out.push(EXCLUSIONS_LAYOUT);
-            packed::put_bytes(
-                out,
-                &postcard::to_allocvec(exclusions).unwrap_or_else(cannot),
-            );
+            append_with_length(out, exclusions);
         }
         if let Some(checks) = &self.checks {
             out.push(CHECKS_LAYOUT);
-            packed::put_bytes(out, &postcard::to_allocvec(checks).unwrap_or_else(cannot));
+            append_with_length(out, checks);
         }
         let extras = (
             &self.acknowledgement,
@@ -133,11 +127,10 @@ impl<S: Scenario> Value for Object<S> {
         out.push(layout);
         self.put_head(out);
         if let Some(override_) = &self.override_ {
-            let bytes = postcard::to_allocvec(override_).unwrap_or_else(cannot);
-            packed::put_bytes(out, &bytes);
+            append_with_length(out, override_);
         }
         if has_extras {
-            *out = postcard::to_extend(&extras, std::mem::take(out)).unwrap_or_else(cannot);
+            append(out, &extras);
         } else if layout != LAYOUT {
             // Three times `None`.
             out.extend_from_slice(&[0; 3]);
@@ -151,8 +144,7 @@ impl<S: Scenario> Value for Object<S> {
                 packed::put(out, first.vote as usize);
             }
             if let Some(incident) = self.incident.as_deref() {
-                *out = postcard::to_extend(&InRow(incident), std::mem::take(out))
-                    .unwrap_or_else(cannot);
+                append(out, &InRow(incident));
             }
         }
         if let Some(history) = &self.history {
@@ -250,40 +242,41 @@ impl<S: Scenario> Value for Object<S> {
 
 impl<S: Scenario> Object<S> {
     /// Appends the part of a row with [`SECTIONS_LAYOUT`], if the object needs a section.
-    fn put_sections(&self, out: &mut Vec<u8>) -> postcard::Result<()> {
+    fn put_sections(&self, out: &mut Vec<u8>) {
         let mut sections = Vec::new();
         if self.grace.is_some() || self.copies.is_some() {
             let none = GracePeriod::default();
-            let mut bytes = postcard::to_allocvec(self.grace.as_deref().unwrap_or(&none))?;
+            let mut bytes = Vec::new();
+            append(&mut bytes, self.grace.as_deref().unwrap_or(&none));
             if let Some(copies) = &self.copies {
-                bytes = postcard::to_extend(copies, bytes)?;
+                append(&mut bytes, copies);
             }
             sections.push(GRACE_SECTION);
             packed::put_bytes(&mut sections, &bytes);
         }
         if let Some(events) = self.checks.as_ref().and_then(|checks| checks.events()) {
             sections.push(EVENTS_SECTION);
-            packed::put_bytes(&mut sections, &postcard::to_allocvec(&events)?);
+            append_with_length(&mut sections, &events);
         }
         if let Some(schedule) = &self.schedule {
             sections.push(SCHEDULE_SECTION);
-            packed::put_bytes(&mut sections, &postcard::to_allocvec(schedule)?);
+            append_with_length(&mut sections, schedule);
         }
         if self.last_change != ChangeId::NONE {
             sections.push(CHANGE_SECTION);
-            packed::put_bytes(&mut sections, &postcard::to_allocvec(&self.last_change)?);
+            append_with_length(&mut sections, &self.last_change);
         }
         if let Some(windows) = self.checks.as_ref().and_then(|checks| checks.windows()) {
             sections.push(WINDOWS_SECTION);
-            packed::put_bytes(&mut sections, &postcard::to_allocvec(&windows)?);
+            append_with_length(&mut sections, &windows);
         }
         if let Some(alarm) = &self.event_alarm {
             sections.push(EVENT_ALARM_SECTION);
-            packed::put_bytes(&mut sections, &postcard::to_allocvec(alarm)?);
+            append_with_length(&mut sections, alarm);
         }
         if let Some(numbers) = self.exact_numbers() {
             sections.push(NUMBERS_SECTION);
-            packed::put_bytes(&mut sections, &postcard::to_allocvec(&numbers)?);
+            append_with_length(&mut sections, &numbers);
         }
         if self
             .override_
@@ -295,13 +288,12 @@ impl<S: Scenario> Object<S> {
         }
         if let Some(early) = &self.early_reports {
             sections.push(EARLY_SECTION);
-            packed::put_bytes(&mut sections, &postcard::to_allocvec(early)?);
+            append_with_length(&mut sections, early);
         }
         if !sections.is_empty() {
             out.push(SECTIONS_LAYOUT);
             packed::put_bytes(out, &sections);
         }
-        Ok(())
     }
 
     /// Appends the [`Head`] as postcard would, in a third of the time.

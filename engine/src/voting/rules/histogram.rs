@@ -133,7 +133,6 @@ impl Histogram {
     }
 
     /// Each value with the total weight of its votes, the smallest first.
-    #[must_use]
     pub fn values(&self) -> impl DoubleEndedIterator<Item = (f64, u64)> {
         self.weights.iter().copied()
     }

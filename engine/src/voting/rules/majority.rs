@@ -119,7 +119,7 @@ impl Rules {
 pub struct Count<V> {
     votes: u32,
     /// The total weight of the votes for each verdict, in the order of [`Verdict::ALL`].
-    weights: SmallVec<[u64; 4]>,
+    weights: SmallVec<u64, 4>,
     marker: PhantomData<V>,
 }
 
@@ -141,7 +141,7 @@ impl<V: Verdict> Default for Count<V> {
     fn default() -> Self {
         Self {
             votes: 0,
-            weights: SmallVec::from_elem(0, V::all().len()),
+            weights: std::iter::repeat_n(0, V::all().len()).collect(),
             marker: PhantomData,
         }
     }

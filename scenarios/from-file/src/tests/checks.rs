@@ -270,8 +270,8 @@ fn an_outage_that_began_again_is_a_new_incident() {
         assert_eq!(events, all[..if is_new { 4 } else { 2 }], "{steps}");
         assert_eq!(
             published.verdict_since_ms,
-            Some(incident.began_ms)
-                .filter(|_| is_new)
+            is_new
+                .then_some(incident.began_ms)
                 .or(state.verdict_since_ms),
             "{steps}"
         );

@@ -48,7 +48,7 @@ fn usual() -> (ClusterFacts, FileFacts) {
 }
 
 fn outcome(facts: &ClusterFacts, request: ReplacementRequest, file: &FileFacts) -> String {
-    let plan = match plan(facts, request, Some(file).filter(|_| request != Reset)) {
+    let plan = match plan(facts, request, (request != Reset).then_some(file)) {
         Ok(plan) => plan,
         Err(refusal) => return refusal.to_string(),
     };

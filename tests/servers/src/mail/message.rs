@@ -31,9 +31,14 @@ impl Message {
     /// The decoded value of a header. Headers with addresses or dates are returned as they are in the message.
     pub fn header(&self, name: &str) -> Option<String> {
         let message = MessageParser::default().parse(&self.raw)?;
-        match message.header(name)? {
+        let header = message.headers().get(name)?;
+        match header.value() {
             HeaderValue::Text(text) => Some(text.to_string()),
-            _ => message.header_raw(name).map(|raw| raw.trim().to_owned()),
+            _ => Some(
+                String::from_utf8_lossy(header.raw_value())
+                    .trim()
+                    .to_owned(),
+            ),
         }
     }
 

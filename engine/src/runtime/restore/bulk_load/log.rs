@@ -177,7 +177,7 @@ fn last_rows<'r>(
     }
     let same = rows.chunk_by(|a, b| a.has_head_of(*b) && key(a) == key(b));
     let last = same.filter_map(<[SortKey]>::last);
-    let last: SmallVec<[RowRef<'_>; LOOK_AHEAD]> = last.map(|row| records.get(row.at())).collect();
+    let last: SmallVec<RowRef<'_>, LOOK_AHEAD> = last.map(|row| records.get(row.at())).collect();
     for (key, value) in &last {
         black_box(value.map_or(key.len(), prefetch));
     }

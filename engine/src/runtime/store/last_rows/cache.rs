@@ -85,7 +85,7 @@ impl RowCache {
 
     /// See [`LastRows::prefetch`].
     pub(crate) fn prefetch(&self, hashes: impl Iterator<Item = Hash>) {
-        let rows: SmallVec<[At; LOOK_AHEAD]> = hashes
+        let rows: SmallVec<At, LOOK_AHEAD> = hashes
             .filter_map(|hash| self.by_key.prefetch(hash))
             .map(At)
             .collect();

@@ -48,7 +48,7 @@ impl LastRows {
     /// keys lets the cache misses overlap.
     pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let found = keys.filter_map(|key| self.by_key.prefetch(hash_of_row(key)));
-        let rows: SmallVec<[At; LOOK_AHEAD]> = found.map(At).collect();
+        let rows: SmallVec<At, LOOK_AHEAD> = found.map(At).collect();
         self.records.prefetch(&rows);
     }
 
@@ -143,7 +143,7 @@ impl LastRows {
     ) -> impl Iterator<Item = RowRef<'s>> + Clone {
         indexes.chunks(LOOK_AHEAD).flat_map(|indexes| {
             let at = indexes.iter().map(|index| self.rows[*index as usize]);
-            let rows: SmallVec<[At; LOOK_AHEAD]> = at.collect();
+            let rows: SmallVec<At, LOOK_AHEAD> = at.collect();
             self.records.prefetch(&rows);
             rows.into_iter().map(|at| self.records.get(at))
         })
@@ -188,8 +188,8 @@ impl Head {
 
     fn write(&self, out: &mut [u8]) {
         let numbers = [self.row, self.key_len, self.value_len, self.size];
-        for (number, bytes) in numbers.iter().zip(out.chunks_exact_mut(4)) {
-            bytes.copy_from_slice(&number.to_le_bytes());
+        for (number, bytes) in numbers.iter().zip(out.as_chunks_mut::<4>().0) {
+            *bytes = number.to_le_bytes();
         }
     }
 

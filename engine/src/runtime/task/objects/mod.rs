@@ -36,7 +36,7 @@ const ENTRY_BYTES: usize = 16;
 const PRELOAD_BYTES: usize = 1 << 20;
 
 /// The key of a row; nearly always short enough to be stored inline, which saves an allocation and a cache miss.
-type Key = SmallVec<[u8; 32]>;
+type Key = SmallVec<u8, 32>;
 
 /// A cached key of the store, with its value if it has one.
 #[derive(Debug)]
@@ -218,7 +218,7 @@ impl<V: Value> Objects<V> {
     /// doing each step for all keys lets the memory accesses overlap.
     pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let found = keys.filter_map(|key| self.slots.prefetch(hash(key)));
-        let slots: SmallVec<[u32; LOOK_AHEAD]> = found.collect();
+        let slots: SmallVec<u32, LOOK_AHEAD> = found.collect();
         prefetch(&self.entries, slots.iter().copied());
     }
 
@@ -275,7 +275,7 @@ impl<V: Value> Objects<V> {
             if self.slots.prefetch(hash).is_none()
                 && let Ok(loaded) = bytes.map(|bytes| decode(row, bytes)).transpose()
             {
-                self.insert(hash, Key::from_slice(row), loaded);
+                self.insert(hash, Key::from(row), loaded);
             }
             self.admitted_bytes < limit
         })
@@ -453,8 +453,8 @@ impl<V: Value> Objects<V> {
 }
 
 fn row_key(key: &[u8]) -> Key {
-    let mut row = Key::from_slice(&[OBJECT]);
-    row.extend_from_slice(key);
+    let mut row = Key::from([OBJECT]);
+    row.extend(key);
     row
 }
 

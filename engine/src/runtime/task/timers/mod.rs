@@ -28,7 +28,7 @@ pub(crate) mod ranges;
 pub type Timer = (i64, Vec<u8>);
 
 /// The key of an index row; nearly always short enough to be stored inline.
-pub(crate) type RowKey = SmallVec<[u8; INLINE_BYTES]>;
+pub(crate) type RowKey = SmallVec<u8, INLINE_BYTES>;
 const INLINE_BYTES: usize = 56;
 
 /// A search of the index also reads the timers that are due within this time, in ms.
@@ -278,7 +278,7 @@ pub(crate) fn row_key(due_ms: i64, key: &[u8]) -> RowKey {
     short[0] = TIMER;
     short[1..9].copy_from_slice(&due);
     short[9..].copy_from_slice(key);
-    RowKey::from_buf_and_len(row, len)
+    RowKey::inline_with_length(row, len)
 }
 
 /// Due time and key of an index row.

@@ -10,6 +10,7 @@ use common::schema::{Incident, Phase};
 use serde::{Deserialize, Serialize};
 
 use super::StoredValue;
+use crate::voting::row_part::ReadError;
 
 mod check;
 mod events;
@@ -71,7 +72,7 @@ impl Checks {
         bytes: &[u8],
         events: Option<&[u8]>,
         windows: Option<&[u8]>,
-    ) -> Result<Self, postcard::Error> {
+    ) -> Result<Self, ReadError> {
         let mut checks: Self = postcard::from_bytes(bytes)?;
         if let Some(events) = events {
             let mut events: Vec<Option<Box<Events>>> = postcard::from_bytes(events)?;

@@ -15,7 +15,7 @@ fn config_with(files: &[(&str, &str)]) -> (Config, tempfile::TempDir) {
         std::fs::write(folder.path().join(name), text).unwrap();
     }
     let config = Config {
-        templates: Some(folder.path().to_owned()).filter(|_| !files.is_empty()),
+        templates: (!files.is_empty()).then(|| folder.path().to_owned()),
         ..config()
     };
     (config, folder)
