@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 say() { printf 'bench: %s\n' "$*" >&2; }
 die() { say "$*"; exit 1; }
 
-command -v mvn >/dev/null || die "Maven is missing, which builds the Kafka Streams peer. On Debian: apt-get install maven"
+command -v mvn >/dev/null || die "Maven is missing, which builds the Kafka Streams peer: install Maven 3.10 and a JDK 25"
 case ${1:-run} in
   run | check | tune | takeover | document | flame | help) ;;
   *) set -- run "$@" ;;

@@ -5,12 +5,11 @@
 #   scripts/setup.sh                 for cargo and editors
 #   scripts/setup.sh servers         also downloads Kafka, a schema registry and Java, while this script and cargo go on
 #   scripts/setup.sh servers runner  also for `make test`
-#   scripts/setup.sh node            also for the tests of the page
 #   scripts/setup.sh servers tests   also for `make test-all`
-#   scripts/setup.sh npm python      also what installs the linters of JavaScript and Python
 #   scripts/setup.sh packages-only   ends before Rust and the libraries
 #
-# A tool that only some tests need is left out if it cannot be installed.
+# A tool that only some tests need is left out if it cannot be installed. Debian has no packages of the Node.js, Python and
+# Java that tests need (see CONTRIBUTING.md).
 #
 # RocksDB and librdkafka are not compiled: cargo links the official builds that Java and Python programs use. They are
 # compiled if there are none for this machine, or if one of these variables is set:
@@ -27,17 +26,14 @@ say() { printf 'setup: %s\n' "$*" >&2; }
 die() { say "$*"; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }
 
-servers='' runner='' node='' tests='' npm='' python='' packages_only='' compile=${ROCKSDB_COMPILE:-}${ROCKSDB_LIB_DIR:-}${RUSTFLAGS:-}
+servers='' runner='' tests='' packages_only='' compile=${ROCKSDB_COMPILE:-}${ROCKSDB_LIB_DIR:-}${RUSTFLAGS:-}
 for word in "$@"; do
   case $word in
     servers) servers=1 ;;
     runner) runner=1 ;;
-    node) node=1 ;;
-    tests) runner=1 node=1 tests=1 python=1 ;;
-    npm) npm=1 ;;
-    python) python=1 ;;
+    tests) runner=1 tests=1 ;;
     packages-only) packages_only=1 ;;
-    *) die "usage: scripts/setup.sh [servers] [runner] [node] [tests] [npm] [python] [packages-only]" ;;
+    *) die "usage: scripts/setup.sh [servers] [runner] [tests] [packages-only]" ;;
   esac
 done
 
@@ -65,8 +61,6 @@ has_libclang() { # in the folders in which bindgen looks for it
 has_openssl() { have pkg-config && pkg-config --exists openssl; }
 # Instructions are counted only on Linux on x86_64 (see scripts/instructions.sh).
 has_valgrind() { [ "$(uname -sm)" != "Linux x86_64" ] || have valgrind; }
-has_node() { have node && node -e 'process.exit(parseInt(process.versions.node) >= 18 ? 0 : 1)'; }
-has_python() { have python3 && python3 -c 'import ensurepip, venv' 2>/dev/null; }
 
 missing=() packages=()
 need() { # arguments: what it is for, and the Debian packages
@@ -92,18 +86,8 @@ check() {
   fi
   required=${#missing[@]}
   have apt-get || return 0
-  if [ -n "$node" ]; then
-    has_node || need "Node.js 18 or newer (tests of the page)" nodejs
-  fi
-  if [ -n "$npm" ]; then
-    have npm || need "npm (installs the linters of JavaScript)" npm
-  fi
-  if [ -n "$python" ]; then
-    has_python || need "Python 3 with venv (linters, and a test with a Python producer)" python3 python3-venv
-  fi
   if [ -n "$tests" ]; then
     has_valgrind || need "valgrind (tests count instructions)" valgrind
-    have javac || need "a JDK (tests with Java clients)" default-jdk-headless
     /usr/bin/python3 -c 'import requests' 2>/dev/null || need "Python's requests (a test of that client)" python3-requests
     if [ "$(id -u)" = 0 ]; then
       have debootstrap && have dpkg-shlibdeps && have patchelf || need "Debian's tools (test of the packages)" debootstrap dpkg-dev patchelf

@@ -13,12 +13,11 @@ scope=${1:-quick} area=${2:-}
 # Each folder of end-to-end tests is an area. `units` has the slow unit tests, which the first two targets leave out.
 areas="$(cd tests/e2e/tests/end_to_end && printf '%s ' */ | tr -d /)units"
 case $scope in
-  quick) setup=(servers runner) ;;
-  operations) setup=(servers runner node npm python) ;;
+  quick | operations) setup=(servers runner) ;;
   area)
     [[ " $areas " = *" $area "* ]] || { echo "set AREA to one of: $areas" >&2 && exit 2; }
     setup=(servers tests) ;;
-  all) setup=(servers runner npm tests) ;;
+  all) setup=(servers tests) ;;
   *) echo "usage: scripts/test.sh [operations | area NAME | all]" >&2 && exit 2 ;;
 esac
 

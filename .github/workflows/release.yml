@@ -45,7 +45,7 @@ jobs:
       - run: scripts/publish.sh check "$GITHUB_REF_NAME"
       # Packages run on the release of Debian on which they were built. The checkout belongs to another user than the container's.
       - run: >-
-          docker run --rm --volume "$PWD:/src" --workdir /src rust:1.95-bookworm
+          docker run --rm --volume "$PWD:/src" --workdir /src rust:1.100-bookworm
           sh -c 'git config --global --add safe.directory /src && make package'
       - run: scripts/publish.sh packages
         env:

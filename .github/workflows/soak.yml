@@ -18,7 +18,7 @@ jobs:
         flags: [--minutes 20, --minutes 10 --source-topic, --minutes 20 --chain]
     runs-on: ubuntu-latest
     container:
-      image: rust:1.95-trixie
+      image: rust:1.100-trixie
       options: --init
     timeout-minutes: 60
     steps:

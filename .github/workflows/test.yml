@@ -16,9 +16,9 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-latest
-    # Debian has packages of all tools that the tests need.
+    # Debian has packages of the other tools that the tests need.
     container:
-      image: rust:1.95-trixie
+      image: rust:1.100-trixie
       options: --init
     timeout-minutes: 60
     steps:
@@ -27,6 +27,12 @@ jobs:
           persist-credentials: false
       # The checkout belongs to the runner's user, and the container runs as root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-node@v6
+        with:
+          node-version-file: state-service/package.json
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: make --keep-going test test-operations
 
   area:
@@ -36,7 +42,7 @@ jobs:
         area: [api, commands, deployment, failover, integrations, kafka, notifications, page, reports, services, units]
     runs-on: ubuntu-latest
     container:
-      image: rust:1.95-trixie
+      image: rust:1.100-trixie
       # The tests of firewalls and mail servers create namespaces.
       options: --init --privileged
     timeout-minutes: 60
@@ -45,6 +51,16 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-node@v6
+        with:
+          node-version-file: state-service/package.json
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
       # The tests can unpack all other tools themselves.
       - if: matrix.area == 'notifications'
         run: apt-get update && apt-get install --yes --no-install-recommends ntfy

@@ -9,7 +9,7 @@
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 
-npm_packages=(eslint@9.39.5 @eslint/js@9.39.5 globals@17.15.1 typescript@5.9.3)
+npm_packages=(eslint@10.17.0 @eslint/js@10.0.1 globals@17.16.0 typescript@7.1.2)
 python_packages=(ruff==0.17.8 mypy==2.5.0)
 versions=$(cksum <<<"${npm_packages[*]} ${python_packages[*]}" | cut -d ' ' -f 1)
 tools=${XDG_CACHE_HOME:-$HOME/.cache}/shared-state/linters-$versions
@@ -50,7 +50,6 @@ without_tests() { printf '%s\n' "$@" | grep -vE '(^|/)tests/|\.test\.[cm]?js$|(^
 lint_javascript() {
   local sources errors
   if [ ! -x "$tools/node_modules/.bin/tsc" ]; then
-    "$here/../setup.sh" packages-only npm
     npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$tools" "${npm_packages[@]}"
   fi
   # The settings must be beside the packages that they import.
@@ -75,7 +74,6 @@ END
 lint_python() {
   local sources file
   if [ ! -x "$tools/venv/bin/mypy" ]; then
-    "$here/../setup.sh" packages-only python
     python3 -m venv "$tools/venv"
     "$tools/venv/bin/pip" install --quiet --disable-pip-version-check "${python_packages[@]}"
   fi

@@ -51,16 +51,15 @@ cache=${XDG_CACHE_HOME:-$HOME/.cache}/shared-state
 
 is_available() {
   case $1 in
-    node) node -e 'process.exit(parseInt(process.versions.node) >= 18 ? 0 : 1)' ;;
-    python3) python3 -c 'import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 10))' ;;
+    node) node -e 'process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)' ;;
+    python3) python3 -c 'import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 15))' ;;
     python3-requests) /usr/bin/python3 -c 'import requests' ;;
     root) [ "$(id -u)" = 0 ] ;;
     # Debian 12 has no package of it.
     ntfy) command -v ntfy || micromamba create -y -q -p "$cache/ntfy" -c conda-forge ntfy ;;
     # The pods of its tests listen on 127.0.0.2, which macOS lacks.
     kubectl) [ "$(uname -s)" = Linux ] && command -v kubectl ;;
-    # macOS has a `javac` that only asks for Java.
-    javac) javac -version ;;
+    javac) javac --release 25 -version ;;
     # The accepted numbers of instructions are those of this kind of machine.
     valgrind) [ "$(uname -sm)" = "Linux x86_64" ] && command -v valgrind ;;
     git-clone) git ls-files --error-unmatch Makefile ;;

@@ -23,7 +23,7 @@ export function drawTabs(element, scenarios, ownFacts) {
       : { look: "lost", headline: error ? `Cannot be read: ${error}` : "Reading…", reasons: [] };
     const troubled = reasons.reduce((sum, reason) => sum + (reason.objects ?? 0), 0);
     return h("a", { href: `${url}#/`, class: look, title: headline, "aria-current": current && "page" },
-      h("span", { class: "sign", role: "img", "aria-label": headline }, SIGNS[/** @type {keyof SIGNS} */ (look)]),
+      h("span", { class: "sign", role: "img", "aria-label": headline }, SIGNS[/** @type {keyof typeof SIGNS} */ (look)]),
       h("bdi", { translate: "no" }, name), troubled > 0 && h("b", {}, number(troubled)));
   }));
   // A phone has no room for all tabs.

@@ -2,11 +2,6 @@
 
 import { beforeEach } from "node:test";
 
-// Node.js 18 lacks this function.
-Array.prototype.toSorted ??= function (order) {
-  return [...this].sort(order);
-};
-
 /** An element or a text. Each has a name of its own, so `morph` always replaces it whole. */
 globalThis.Node = class {
   nodeName = Symbol();

@@ -9,12 +9,12 @@
   <description>The scenario site-attack on Kafka Streams, to measure against. Result: target/peer/*.jar</description>
 
   <properties>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
-    <kafka.version>4.3.1</kafka.version>
-    <avro.version>1.12.1</avro.version>
-    <slf4j.version>2.0.17</slf4j.version>
-    <junit.version>5.13.4</junit.version>
+    <kafka.version>4.4.0</kafka.version>
+    <avro.version>1.12.2</avro.version>
+    <slf4j.version>2.0.20</slf4j.version>
+    <junit.version>6.1.3</junit.version>
     <!-- This folder gets all jars. To run the program: java -cp 'target/peer/*' sharedstate.peer.Main -->
     <peer.folder>${project.build.directory}/peer</peer.folder>
   </properties>
@@ -81,7 +81,7 @@
         <!-- In the generated code, @Override would mean the class sharedstate.Override. So write java.lang.Override. -->
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-antrun-plugin</artifactId>
-        <version>3.1.0</version>
+        <version>3.2.0</version>
         <executions>
           <execution>
             <phase>process-sources</phase>
@@ -98,22 +98,22 @@
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-resources-plugin</artifactId>
-        <version>3.3.1</version>
+        <version>3.5.0</version>
       </plugin>
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-compiler-plugin</artifactId>
-        <version>3.14.0</version>
+        <version>3.16.0</version>
       </plugin>
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-surefire-plugin</artifactId>
-        <version>3.5.3</version>
+        <version>3.7.0</version>
       </plugin>
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-jar-plugin</artifactId>
-        <version>3.4.2</version>
+        <version>3.5.1</version>
         <configuration>
           <outputDirectory>${peer.folder}</outputDirectory>
         </configuration>
@@ -121,7 +121,7 @@
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
         <executions>
           <execution>
             <phase>package</phase>

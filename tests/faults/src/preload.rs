@@ -9,7 +9,7 @@ pub(crate) fn compile(code: &str, library: &Path) -> Result<()> {
     let source = library.with_extension("c");
     fs::write(&source, code).with_context(|| format!("cannot write {}", source.display()))?;
     let compiled = Command::new("cc")
-        .args(["-shared", "-fPIC", "-O1", "-o"])
+        .args(["-std=gnu2x", "-shared", "-fPIC", "-O1", "-o"])
         .args([library, &source])
         .args(["-ldl", "-pthread"])
         .output()

@@ -15,7 +15,7 @@ use test_servers::process::{Process, Program, Signal, tail};
 use super::{TIMEOUT, Variant, client};
 
 /// Version of Kafka Streams. It must be the same as in the application's `pom.xml`.
-pub const VERSION: &str = "4.3.1";
+pub const VERSION: &str = "4.4.0";
 
 /// Default JVM options for Kafka Streams. `kafka-streams/README.md` explains them.
 pub const JVM: [&str; 3] = ["-Xms256m", "-Xmx2g", "-XX:+UseParallelGC"];

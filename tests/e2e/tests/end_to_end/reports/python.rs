@@ -31,7 +31,7 @@ fn python(cache: &Path) -> Result<PathBuf> {
     run(Command::new("python3")
         .args(["-m", "venv", "--clear"])
         .arg(&folder))
-    .context("a Python with venv is needed: apt-get install python3-venv")?;
+    .context("Python 3.15 with venv is needed")?;
     run(Command::new(&python)
         .args(["-m", "pip", "install", "--quiet", "-r"])
         .arg(example.join("requirements.txt")))?;

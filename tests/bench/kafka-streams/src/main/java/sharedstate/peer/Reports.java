@@ -9,6 +9,7 @@ import org.apache.avro.io.BinaryDecoder;
 import org.apache.avro.io.DatumReader;
 import org.apache.avro.io.DecoderFactory;
 import org.apache.avro.specific.SpecificDatumReader;
+import org.apache.avro.util.ClassSecurityValidator;
 import sharedstate.siteattack.SiteAttackReport;
 
 /** Decodes reports. Each task needs its own decoder, because all reports are decoded into the same object. */
@@ -16,6 +17,12 @@ final class Reports {
     /** Returns schemas by their id, for example from the schema registry. */
     interface Schemas {
         Schema byId(int id) throws IOException;
+    }
+
+    static {
+        // Avro refuses to load generated classes unless it is told which ones to trust.
+        ClassSecurityValidator.setGlobal(ClassSecurityValidator.composite(
+                ClassSecurityValidator.DEFAULT, type -> type.getName().startsWith("sharedstate.")));
     }
 
     private final Schemas schemas;
