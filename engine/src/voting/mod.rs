@@ -19,7 +19,6 @@ pub mod agents;
 pub mod audit;
 pub mod object;
 pub mod processor;
-mod row_part;
 mod rules;
 pub mod scenario;
 pub mod silences;

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use self::changes::{ChangeQueue, Suppressions};
 use super::{
-    row_part::{ReadError, append},
     silences::PatternSilences,
+    votes::row_part::{ReadError, append},
 };
 use crate::runtime::store::{Store, keys::PROCESSOR};
 

@@ -25,7 +25,6 @@ use crate::{
     voting::{
         agents::changes::ChangeId,
         object::history::TransitionHistory,
-        row_part::{append, append_with_length},
         scenario::{Scenario, VoteOf},
         silences::SilenceSchedule,
         votes::{
@@ -33,6 +32,7 @@ use crate::{
             checks::Checks,
             first_report::{AlarmVotes, FirstAlarmReport},
             packed,
+            row_part::{append, append_with_length},
         },
     },
 };

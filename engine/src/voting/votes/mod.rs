@@ -17,6 +17,7 @@ pub(crate) mod first_report;
 mod opinion;
 mod pace;
 pub(crate) mod packed;
+pub(crate) mod row_part;
 mod value;
 
 pub use opinion::{AnyTally, Decision, Measurement, Opinion, Tally};

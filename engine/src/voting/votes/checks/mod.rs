@@ -9,8 +9,7 @@ use std::{cmp::Ordering, collections::BTreeMap};
 use common::schema::{Incident, Phase};
 use serde::{Deserialize, Serialize};
 
-use super::StoredValue;
-use crate::voting::row_part::ReadError;
+use super::{StoredValue, row_part::ReadError};
 
 mod check;
 mod events;

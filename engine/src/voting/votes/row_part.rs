@@ -4,7 +4,7 @@ use std::convert::Infallible;
 
 use serde::Serialize;
 
-use super::votes::packed;
+use super::packed;
 
 pub(crate) type ReadError = postcard::DeserializerError<postcard::UnexpectedEnd, Infallible>;
 
