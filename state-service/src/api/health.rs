@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{context::ApiContext, error::ApiResult, extract::Params};
-use crate::cluster::{ClusterError, lag, source::SourceProblemKind};
+use crate::cluster::{ClusterError, lag};
 
 /// GET /livez: status 200 if no thread of the process is stuck. Otherwise, the process should be restarted.
 pub(super) async fn live<A>(State(context): State<ApiContext<A>>) -> ApiResult<&'static str> {
@@ -40,11 +40,7 @@ pub(super) async fn ready<A>(
     }
     let cluster = context.cluster()?;
     let view = cluster.query.view().borrow().clone();
-    let of_source = cluster
-        .source_problem()
-        .filter(|problem| problem.kind != SourceProblemKind::Tolerated)
-        .map(|problem| problem.why);
-    match view.not_ready.clone().or(of_source) {
+    match view.not_ready.clone().or(cluster.source_not_ready()) {
         None => Ok("ready\n"),
         Some(_) if options.serving && is_serving(&view, cluster.query.is_connected()) => {
             Ok("serving\n")

@@ -153,6 +153,12 @@ impl Cluster {
         self.source.problem(&others, now_ms())
     }
 
+    /// Why the source topic keeps this instance from being ready; `None` if it does not.
+    pub(crate) fn source_not_ready(&self) -> Option<String> {
+        let others = self.peers.with_other_sources();
+        self.source.not_ready(&others, now_ms())
+    }
+
     /// Finds the instance that owns a partition. If the partition has no owner yet, waits for one until `deadline`.
     /// For a request that another instance has forwarded, this does not wait, and never returns [`Owner::Remote`].
     ///

@@ -51,8 +51,9 @@ pub(crate) struct SourceHealth {
 
 #[derive(Debug, Clone, Default)]
 struct SourceFacts {
-    /// Until the progress is known, this is the start of the instance.
-    copied_until_ms: i64,
+    started_ms: i64,
+    /// `None` until the records that the topic had at the start are copied.
+    copied_until_ms: Option<i64>,
     delay: SourceDelay,
     /// When `delay` was last set.
     sampled_ms: i64,
@@ -64,7 +65,7 @@ struct SourceFacts {
 
 impl SourceHealth {
     pub(crate) fn start(&self, topic: &str, open_transaction_limit: Duration, now_ms: i64) {
-        self.set_copied_until(now_ms);
+        self.facts.lock().started_ms = now_ms;
         self.set_delay(SourceDelay::Backlog, now_ms);
         self.settings
             .get_or_init(|| (topic.to_owned(), open_transaction_limit));
@@ -76,7 +77,7 @@ impl SourceHealth {
     }
 
     pub(crate) fn set_copied_until(&self, at_ms: i64) {
-        self.facts.lock().copied_until_ms = at_ms;
+        self.facts.lock().copied_until_ms = Some(at_ms);
     }
 
     pub(crate) fn set_delay(&self, delay: SourceDelay, now_ms: i64) {
@@ -111,13 +112,12 @@ impl SourceHealth {
                 why,
             });
         }
-        let behind_ms = now_ms - facts.copied_until_ms;
+        let behind_ms = now_ms - facts.copied_until_ms.unwrap_or(facts.started_ms);
         if behind_ms <= MAX_LAG_MS {
             return None;
         }
         let why = format!("topic {topic} is behind: {}", facts.cause(others, now_ms));
-        // The backlog that a transaction leaves when it ends is tolerated too.
-        let is_tolerated = now_ms - facts.held_ms < SETTLED_MS
+        let is_tolerated = facts.is_held(now_ms)
             && Duration::from_millis(behind_ms.unsigned_abs()) < *open_transaction_limit;
         let kind = match is_tolerated {
             true => SourceProblemKind::Tolerated,
@@ -125,9 +125,26 @@ impl SourceHealth {
         };
         Some(SourceProblem { kind, why })
     }
+
+    /// A backlog from before the start may have any age. It is no problem yet, but the instance is not ready with it.
+    pub(super) fn not_ready(&self, others: &[String], now_ms: i64) -> Option<String> {
+        if let Some(problem) = self.problem(others, now_ms) {
+            return (problem.kind != SourceProblemKind::Tolerated).then_some(problem.why);
+        }
+        let (topic, _) = self.settings.get()?;
+        let facts = self.facts.lock();
+        let may_be_behind = facts.copied_until_ms.is_none() && !facts.is_held(now_ms);
+        may_be_behind
+            .then(|| format!("topic {topic} is not copied up to this instance's start yet"))
+    }
 }
 
 impl SourceFacts {
+    /// Do records wait for an open transaction, or in the backlog that one has just left?
+    fn is_held(&self, now_ms: i64) -> bool {
+        now_ms - self.held_ms < SETTLED_MS
+    }
+
     /// The text has no changing numbers, so that all instances report the same problem.
     fn cause(&self, others: &[String], now_ms: i64) -> String {
         match &self.delay {
@@ -210,6 +227,21 @@ mod tests {
         health.set_delay(SourceDelay::Backlog, START_MS + 10_000);
         assert_eq!(problem_at(&health, &others, 10), "none");
         assert!(problem_at(&health, &others, 11).contains("instance b"));
+    }
+
+    #[test]
+    fn an_instance_is_not_ready_before_it_knows_the_progress() {
+        let is_ready = |health: &SourceHealth| health.not_ready(&[], START_MS + 1_000).is_none();
+        assert!(is_ready(&SourceHealth::default()));
+        let health = started();
+        assert!(!is_ready(&health));
+        assert_eq!(problem_at(&health, &[], 1), "none");
+        health.set_copied_until(START_MS);
+        assert!(is_ready(&health));
+
+        let held = started();
+        held.set_delay(SourceDelay::OpenTransaction(vec![0]), START_MS);
+        assert!(is_ready(&held));
     }
 
     #[test]
