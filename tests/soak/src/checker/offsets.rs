@@ -1,14 +1,17 @@
 //! Checks that all records were processed. Then the committed offset of the consumer group is at the end of each
-//! partition.
+//! partition. With a source topic, the service must also have noticed that all copies have arrived.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use e2e::topics::Record;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::{Offset, TopicPartitionList};
 
 use super::ledger::{Written, content};
 use super::{Checker, Class, Finding, source};
+use crate::now_ms;
 
 /// Decides when all records are processed. The service forwards a record on a wrong partition in the same transaction
 /// that commits its offset. So when all offsets are committed, the topic must be read once more. All records are
@@ -33,6 +36,27 @@ impl Rest {
     }
 }
 
+/// The partitions whose timers may still wait for copies. That can last long if the copier has moved several times.
+struct HeldTimers {
+    /// When the writing ended, in ms since 1970.
+    paused_ms: i64,
+    partitions: BTreeSet<i32>,
+}
+
+impl HeldTimers {
+    fn add(&mut self, tick: &Record) -> Result<()> {
+        let content: serde_json::Value =
+            serde_json::from_slice(tick.value.as_deref().unwrap_or_default())?;
+        let has_timers = content["repeats"] == true;
+        if has_timers && content["copied_until_ms"].as_i64() < Some(self.paused_ms) {
+            self.partitions.insert(tick.partition);
+        } else {
+            self.partitions.remove(&tick.partition);
+        }
+        Ok(())
+    }
+}
+
 impl Checker {
     /// Waits until all records are processed. Returns those that are new since the last round.
     pub(super) fn processed(
@@ -42,6 +66,10 @@ impl Checker {
         let deadline = Instant::now() + patience;
         let mut source = source::Stretch::new();
         let mut rest = Rest::default();
+        let mut held = HeldTimers {
+            paused_ms: now_ms(),
+            partitions: BTreeSet::new(),
+        };
         loop {
             let new = self.source.advance_with_originals()?;
             // The service goes on writing ticks.
@@ -52,6 +80,8 @@ impl Checker {
                     .extend(original_ms.map(|at_ms| (place, at_ms)));
                 if !record.is_tick() {
                     self.source_ends.insert(record.partition, record.offset + 1);
+                } else if self.place.has_source_topic {
+                    held.add(&record)?;
                 }
                 let judged = self.reader.judge(&record)?;
                 if self.copies.count(&record) || matches!(judged, source::Judged::Position) {
@@ -75,7 +105,7 @@ impl Checker {
                 }
                 behind => behind.context("cannot read the committed offsets of the reports")?,
             };
-            rest.looked(behind.len() + self.copies.missing());
+            rest.looked(behind.len() + self.copies.missing() + held.partitions.len());
             if Instant::now() > deadline {
                 let lost = behind.into_iter().map(|(partition, committed, end)| {
                     let what = format!(
