@@ -126,7 +126,7 @@ impl SourceHealth {
         Some(SourceProblem { kind, why })
     }
 
-    /// A backlog from before the start may have any age. It is no problem yet, but the instance is not ready with it.
+    /// Why `/readyz` fails. Unlike the watchdog, it does not wait after a start, because the backlog may have any age.
     pub(super) fn not_ready(&self, others: &[String], now_ms: i64) -> Option<String> {
         if let Some(problem) = self.problem(others, now_ms) {
             return (problem.kind != SourceProblemKind::Tolerated).then_some(problem.why);
