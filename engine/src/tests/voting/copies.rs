@@ -247,3 +247,31 @@ fn an_overtaken_copy_does_not_replace_a_newer_report_of_its_agent() {
         assert_eq!(votes[0].sequence, expected, "with checks: {has_checks}");
     }
 }
+
+#[test]
+fn a_restart_while_timers_wait_for_copies_forgets_no_object_early() {
+    const MINUTE: i64 = 60 * SECOND;
+    for is_restarted in [false, true] {
+        let mut driver = driver(majority::Rules::default());
+        driver.restart_with_forget_after(60 * MINUTE);
+        driver
+            .written_at(T0)
+            .report("site-1", &vote(1, "a", Clear, T0));
+        let mut check = CheckFields::default();
+        check.valid_until_ms = Some(T0 + 20 * MINUTE);
+        driver.report_check(SITE, &report("a", Clear, T0, 1), &check);
+        // This report is too old to count, but lets the first one expire ahead of the partition's timers.
+        driver.advance_to(T0 + 30 * MINUTE);
+        driver.report(SITE, &report("b", Clear, T0, 1));
+        if is_restarted {
+            driver.restart_with_forget_after(60 * MINUTE);
+        }
+        for (minute, is_kept) in [(79, true), (80, false)] {
+            driver.advance_to(T0 + minute * MINUTE);
+            driver.tick(false);
+            driver.advance_to(T0 + minute * MINUTE);
+            let case = format!("restarted: {is_restarted}, minute {minute}");
+            assert_eq!(driver.value(SITE).is_some(), is_kept, "{case}");
+        }
+    }
+}

@@ -88,7 +88,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let is_neglected = self.watches_idle_objects()
             && times.is_none_or(|(timer_ms, forgets_ms)| timer_ms > forgets_ms)
             && object.idle_since_ms(self.scenario.freshness_ms()).is_some()
-            && self.is_neglected(&row_of(object), now_ms);
+            && self.is_neglected(&row_of(object), context.clock.now_ms);
         // An object that is ahead of the timers would seem to lack the mutes that have expired in between.
         let may_lack_change = !context.clock.awaits_copies() || self.partition.has_unknown_change();
         if is_neglected
