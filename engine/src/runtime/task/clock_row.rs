@@ -23,7 +23,7 @@ type Unused = Vec<(i64, i64)>;
 pub(crate) enum Discontinuity {
     /// The timestamps of the records could not be used.
     WallClock,
-    /// A commit has left the clock's row as it was, or the partition had no ticks.
+    /// An earlier release has made the commit, or was running beside this one. It decides by other rules.
     EarlierRelease,
     /// A topic has lost records, or was replaced.
     LogChanged,
@@ -71,6 +71,9 @@ pub(crate) struct ClockRow {
     /// Set until a replay has published its differences.
     pub(crate) replay: Option<ReplayEnd>,
     pub(crate) outputs: OutputMark,
+    /// Did the stored row lack fields that this release writes?
+    #[serde(skip)]
+    pub(crate) is_of_earlier_release: bool,
 }
 
 /// The digest of the processor's own row; 0 if it has none.
@@ -85,8 +88,8 @@ impl ClockRow {
         row.transpose().map_err(|why| store.corrupt(&[CLOCK], why))
     }
 
-    pub(crate) fn decode(row: &[u8]) -> Result<Self, String> {
-        match row {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
+        match bytes {
             // A row may end before its last four fields, or before what follows them. Zeros give them their defaults.
             [LAYOUT, rest @ ..] => {
                 let parts = postcard::from_bytes(&[rest, &[0; 9]].concat());
@@ -94,6 +97,9 @@ impl ClockRow {
                     parts.map_err(|e| e.to_string())?;
                 row.clock.copies = copies;
                 row.rules_meaning = meaning;
+                let mut own = Vec::new();
+                row.encode(&mut own);
+                row.is_of_earlier_release = own != bytes;
                 Ok(row)
             }
             _ => Err("the row was written by another version of this service".to_owned()),
@@ -125,4 +131,16 @@ impl ClockRow {
         }
         self.schema_ids.push(id);
     }
+}
+
+#[test]
+fn a_row_without_the_progress_of_copies_is_of_an_earlier_release() {
+    let row = ClockRow::default();
+    let mut own = Vec::new();
+    row.encode(&mut own);
+    assert_eq!(ClockRow::decode(&own).unwrap(), row);
+    // These are the parts that release 0.9 writes.
+    let mut earlier = vec![LAYOUT];
+    postcard::to_extend(&(&row, Unused::new(), row.rules_meaning), &mut earlier).unwrap();
+    assert!(ClockRow::decode(&earlier).unwrap().is_of_earlier_release);
 }

@@ -1,5 +1,7 @@
 //! How time passes in a task: its clock moves on, and timers and the sweep follow in the background.
 
+use std::sync::atomic::Ordering;
+
 use common::{avro::wire, process::panics};
 
 use super::{
@@ -16,7 +18,7 @@ use super::{
 use crate::runtime::{
     kafka::LOOK_AHEAD,
     store::{
-        StoreError,
+        OBJECT_LAYOUT, StoreError,
         keys::{CLOCK, PROCESSOR},
         rows::Rows,
     },
@@ -59,6 +61,9 @@ impl<P: TaskProcessor> Task<P> {
             time.clock.resume(self.wall.now_ms);
             time.note(Discontinuity::Imported);
         }
+        if std::mem::take(&mut time.is_of_earlier_release) {
+            time.note(Discontinuity::EarlierRelease);
+        }
         time.processor_digest = processor_digest(self.store.get(&[PROCESSOR])?.as_deref());
         let stored_offset = self.store.source_offset()?;
         if time.digest != self.digests.committed
@@ -90,6 +95,8 @@ impl<P: TaskProcessor> Task<P> {
             time.note(Discontinuity::WallClock);
         } else if time.replay.is_some() {
             time.note(Discontinuity::Imported);
+        } else if self.layout.load(Ordering::Relaxed) < OBJECT_LAYOUT {
+            time.note(Discontinuity::EarlierRelease);
         }
         rows.push_with(&[CLOCK], |out| time.encode(out));
     }

@@ -204,6 +204,9 @@ impl<'i, S: Scenario, I: ReplayInput<S>> ChangelogReplay<'i, S, I> {
 
     /// Replays the records between the last commit and the one with the row `next`.
     fn replay_until(&mut self, next: &ClockRow) -> anyhow::Result<Result<(), NotChecked>> {
+        if next.is_of_earlier_release {
+            return Ok(Err(NotChecked::EarlierRelease));
+        }
         if next.discontinuities != self.last.row.discontinuities {
             self.blocked = None;
             return Ok(Err(next

@@ -28,7 +28,7 @@ pub struct Transitions {
     is_mixed: bool,
     timelines: BTreeMap<String, (i32, Timeline)>,
     clocks: HashMap<i32, Clock>,
-    /// Objects with a finding. They are not checked further, because the first difference would cause others.
+    /// Objects with a finding, or with a record whose effect is unknown. They are not checked further.
     broken: HashSet<String>,
     overtaking: Overtaking,
     /// Objects that the model could not follow after a copy was overtaken. They are checked again once they were deleted.
@@ -128,6 +128,10 @@ impl Transitions {
                 continue;
             };
             self.note_end(&id, &input);
+            // An earlier release compares the time of a report with its wall clock, which the model does not know.
+            if self.is_mixed && input.is_early(&self.rules) {
+                self.broken.insert(id.clone());
+            }
             let slot = work
                 .entry(id)
                 .or_insert_with(|| (record.partition, vec![], vec![]));

@@ -66,7 +66,7 @@ pub struct Unexplained {
 
 impl Input {
     /// Is it a report from a fast clock?
-    fn is_early(&self, rules: &Rules) -> bool {
+    pub(super) fn is_early(&self, rules: &Rules) -> bool {
         matches!(&self.change, Change::Report(report, ..) if report.observed_at_ms > self.at_ms + rules.max_skew_ms)
     }
 }
@@ -317,7 +317,7 @@ impl Timeline {
                 self.apply(world, &place.set_back_to(at_ms), input, wanted, at_ms)
             });
         }
-        // An earlier release rejects a report from a fast clock.
+        // A report from a fast clock gets its time from the log.
         if !world.is_mixed || input.is_early(world.rules) {
             return apply(input.at_ms);
         }
