@@ -24,6 +24,7 @@ use crate::{
     agents::{keys, list::AgentRules},
     hooks::{Hooks, parse_proxy, parse_sites},
     incidents::rules::{RuleFlags, as_ms},
+    sources::{SourceSetting, Sources},
 };
 
 /// Turns the reports of agents into one trusted state per object, and serves a REST API from any instance
@@ -78,15 +79,17 @@ pub struct Config<S: Scenario> {
         value_name = "FILE"
     )]
     pub(crate) signing_keys: Option<PathBuf>,
-    /// Also read the reports in this existing topic, in Avro or JSON and with any key; they are copied to the application's
-    /// reports topic, exactly once
+    /// Also read this existing topic, in Avro or JSON and with any key; a mapping, given by its file or its name, turns the
+    /// records into reports; repeatable
     #[arg(
-        long,
+        long = "source-topic",
         env = "SOURCE_TOPIC",
-        value_name = "TOPIC",
+        value_name = "TOPIC[=MAPPING]",
+        value_delimiter = ',',
+        value_parser = SourceSetting::parse,
         help_heading = "Application"
     )]
-    pub(crate) source_topic: Option<String>,
+    source_topics: Vec<SourceSetting>,
     /// Your sites, such as example.com,*.example.com; hooks skip the events of other sites
     #[arg(
         long,
@@ -223,12 +226,21 @@ impl<S: Scenario> Config<S> {
             .unwrap_or(S::name())
     }
 
-    /// The source topic, unless it is the application's own reports topic, which is read anyway. A scenario can share its
-    /// environment with a service that reads that one.
-    pub(crate) fn other_source_topic(&self) -> Option<&str> {
+    /// Reads the mappings of the source topics. Returns one sentence for each mistake.
+    ///
+    /// The application's own reports topic is left out. A scenario can share its environment with a service that reads that one.
+    pub(crate) fn read_sources(&self, hooks: &Hooks) -> Result<Sources, Vec<String>> {
         let own = kafka::topics::TopicNames::of(self.application_id()).reports;
-        let topic = self.source_topic.as_deref();
-        topic.filter(|topic| !topic.is_empty() && *topic != own)
+        let settings = SourceSetting::others(&self.source_topics, &own);
+        let sources = Sources::open(&settings, hooks, S::name())?;
+        let mappings = sources.mappings();
+        let mut errors =
+            Vec::from_iter(mappings.filter_map(|one| hooks.why_unreadable::<S::Report>(one)));
+        if self.signing_keys.is_some() && sources.mappings().next().is_some() {
+            let why = "signing-keys: the reports that a mapping makes of a topic have no signature, so none would count";
+            errors.push(why.to_owned());
+        }
+        errors.is_empty().then_some(sources).ok_or(errors)
     }
 
     fn check_installed_scenarios(&self) -> Option<String> {
@@ -249,7 +261,9 @@ impl<S: Scenario> Validate for Config<S> {
     fn validate(&self) -> Vec<String> {
         let mut errors = self.common.mistakes();
         errors.extend(self.rules.mistakes());
-        errors.extend(self.read_mappings().err().unwrap_or_default());
+        let hooks = self.read_mappings();
+        let sources = hooks.and_then(|hooks| self.read_sources(&hooks));
+        errors.extend(sources.err().unwrap_or_default());
         errors.extend(self.signing_keys.as_deref().and_then(keys::check));
         if self.signing_keys.is_some() && self.common.access.access_file.is_none() {
             errors.push(

@@ -26,6 +26,7 @@ mod offline;
 pub mod processor;
 mod server;
 mod snapshot;
+mod sources;
 mod verify;
 mod watch;
 

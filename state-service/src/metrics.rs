@@ -16,6 +16,7 @@ pub(crate) const IDLE_OBJECTS: &str = "shared_state_idle_objects";
 pub(crate) const BEHIND: &str = "shared_state_behind_seconds";
 pub(crate) const AGENT_SILENT: &str = "shared_state_agent_silent";
 pub(crate) const AGENT_DISAGREES: &str = "shared_state_agent_disagrees";
+pub(crate) const SOURCE_RECORDS: &str = "shared_state_source_records_total";
 const BUILD_INFO: &str = "shared_state_build_info";
 
 /// All metrics that the service defines. The engine defines further ones.
@@ -39,6 +40,11 @@ pub const METRICS: &[Metric] = &[
         INSTANCES_WITH_OTHER_RULES,
         MetricKind::Gauge,
         "Instances whose rules or source topics differ from those of this one; above 0 only during a rollout",
+    ),
+    Metric::new(
+        SOURCE_RECORDS,
+        MetricKind::Counter,
+        "Records of the source topics that this instance has read, by topic and outcome: copied, skipped or rejected",
     ),
     Metric::new(
         AGENT_SILENT,

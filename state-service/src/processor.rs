@@ -19,8 +19,10 @@ use engine::{service::Service, voting::snapshot::Vocabulary};
 use crate::{
     cli::{CliCommand, Invocation, reject_other_scenario},
     config::Common,
+    hooks::Hooks,
     offline::kind::{RowConverter, StateKind, ValueConverter},
     server,
+    sources::{SourceSetting, Sources},
 };
 
 /// Processes the records in the topic `<application id>.reports`, and serves a REST API from any instance
@@ -37,22 +39,45 @@ pub struct Config<S: Service> {
     /// The settings that all services have
     #[command(flatten)]
     common: Common,
-    /// Also process the records in this topic, such as site-attack.reports. They are copied to this application's reports
-    /// topic, exactly once
-    #[arg(long, env = "SOURCE_TOPIC", value_name = "TOPIC")]
-    source_topic: Option<String>,
+    /// Also process the records in this topic, such as site-attack.reports; a mapping file turns them into JSON with an object as
+    /// the key; repeatable
+    #[arg(
+        long = "source-topic",
+        env = "SOURCE_TOPIC",
+        value_name = "TOPIC[=MAPPING]",
+        value_delimiter = ',',
+        value_parser = SourceSetting::parse
+    )]
+    source_topics: Vec<SourceSetting>,
     /// The settings that only this service has
     #[command(flatten, next_help_heading = "Service")]
     settings: S::Settings,
 }
 
+impl<S: Service> Config<S> {
+    /// Reads the mappings of the source topics. Returns one sentence for each mistake.
+    fn read_sources(&self) -> Result<Sources, Vec<String>> {
+        let id = self.common.application.application_id.as_deref();
+        let own = TopicNames::of(id.unwrap_or(S::NAME)).reports;
+        if self.source_topics.iter().any(|one| one.topic == own) {
+            let why = "source-topic: the service reads its own topic anyway; name that of another application";
+            return Err(vec![why.to_owned()]);
+        }
+        let settings = SourceSetting::others(&self.source_topics, &own);
+        let sources = Sources::open(&settings, &Hooks::of_service(), S::NAME)?;
+        if sources.mappings().next().is_some() && !S::RAW_RECORDS {
+            let why =
+                "source-topic: a mapping writes JSON, which only a service with RAW_RECORDS reads";
+            return Err(vec![why.to_owned()]);
+        }
+        Ok(sources)
+    }
+}
+
 impl<S: Service> Validate for Config<S> {
     fn validate(&self) -> Vec<String> {
         let mut errors = self.common.mistakes();
-        let id = self.common.application.application_id.as_deref();
-        if self.source_topic == Some(TopicNames::of(id.unwrap_or(S::NAME)).reports) {
-            errors.push("source-topic: the service reads its own topic anyway; name that of another application".into());
-        }
+        errors.extend(self.read_sources().err().unwrap_or_default());
         errors
     }
 }
@@ -117,11 +142,7 @@ pub fn main<S: Service>() -> ExitCode {
 /// The service cannot start or continue, for example because its address is in use, or a topic has wrong settings. If
 /// the brokers or the registry do not answer, the service waits instead of failing.
 pub async fn run<S: Service>(config: Config<S>, shutdown: Shutdown) -> anyhow::Result<()> {
-    server::service::run::<S>(
-        config.common,
-        config.source_topic,
-        config.settings,
-        shutdown,
-    )
-    .await
+    let sources = config.read_sources();
+    let sources = sources.map_err(|errors| anyhow::anyhow!(errors.join("; ")))?;
+    server::service::run::<S>(config.common, sources, config.settings, shutdown).await
 }

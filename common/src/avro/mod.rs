@@ -29,6 +29,7 @@ use types::Types;
 mod cursor;
 mod encode;
 mod flat;
+mod json_text;
 mod logical;
 mod nested;
 mod plain;

@@ -108,7 +108,7 @@ pub(super) struct ClusterAnswer {
     rules_meaning: Option<String>,
     /// The ids of the instances with other rules.
     other_rules: Vec<String>,
-    /// The `--source-topic` of the instance that answers, if it has one.
+    /// The source topics of the instance that answers, each with the name and a hash of its mapping.
     source_topics: Vec<String>,
     /// The ids of the instances with other source topics.
     other_sources: Vec<String>,

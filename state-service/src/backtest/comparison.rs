@@ -2,10 +2,13 @@
 
 use std::{collections::BTreeMap, fmt, ops::Range, time::Duration};
 
-use common::schema::{Incident, Severity};
+use common::{
+    process::text::printable,
+    schema::{Incident, Severity},
+};
 use serde::Serialize;
 
-use super::{rules::UsedRules, sources::ReplayResult};
+use super::{foreign::RecordCounts, rules::UsedRules, sources::ReplayResult};
 use crate::offline::time;
 
 /// The text lists at most this number of incidents of each kind.
@@ -21,6 +24,9 @@ pub(super) struct Comparison {
     pub(super) rejected: [u64; 2],
     /// See [`ReplayResult::misdated`].
     pub(super) misdated: u64,
+    /// Empty unless source topics were read. `records` is then the number of their reports in the period and its warm-up.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) topics: Vec<RecordCounts>,
     pub(super) rules: UsedRules,
     /// In the order of their beginning.
     pub(super) troubles: Vec<AlarmTotals>,
@@ -103,23 +109,43 @@ impl Comparison {
             records: read.records,
             rejected,
             misdated: read.misdated,
+            topics: read.topics,
             rules: UsedRules::default(),
             troubles,
         }
     }
 
-    /// Lists the incidents that only one of the rules has, the longest first.
+    /// Says what was read.
+    fn head(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let since = time(self.since_ms);
+        let until = time(self.until_ms);
+        let unit = match self.topics.is_empty() {
+            true => "records",
+            false => "reports from the source topics",
+        };
+        write!(f, "{since} to {until} UTC, {} {unit}", self.records)?;
+        for topic in &self.topics {
+            write!(f, "\n  {topic}")?;
+            if let Some(why) = &topic.first_error {
+                write!(f, "\n    the first rejected record: {}", printable(why))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the incidents that only one of the rules has, or else those that both have; the longest first.
     fn list(
         &self,
         f: &mut fmt::Formatter<'_>,
         title: &str,
+        is_in_both: bool,
         side: fn(&AlarmTotals) -> &[Incident],
     ) -> fmt::Result {
-        let alone = self
+        let listed = self
             .troubles
             .iter()
-            .filter(|trouble| trouble.later_ms.is_none());
-        let mut rows: Vec<_> = alone
+            .filter(|trouble| trouble.later_ms.is_some() == is_in_both);
+        let mut rows: Vec<_> = listed
             .flat_map(|trouble| side(trouble).iter().map(move |one| (trouble, one)))
             .collect();
         let length = |incident: &Incident| span(incident, self.until_ms).end - incident.began_ms;
@@ -172,8 +198,7 @@ fn delay(later_ms: i64) -> String {
 
 impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (since, until, records) = (time(self.since_ms), time(self.until_ms), self.records);
-        write!(f, "{since} to {until} UTC, {records} records")?;
+        self.head(f)?;
         let mut counts = BTreeMap::from([(None, [0, 0])]);
         for trouble in &self.troubles {
             for (side, incidents) in [&trouble.today, &trouble.new].into_iter().enumerate() {
@@ -206,8 +231,12 @@ impl fmt::Display for Comparison {
             )?;
         }
         write!(f, "\n\n{}", self.rules)?;
-        self.list(f, "Vanish", |trouble| &trouble.today)?;
-        self.list(f, "New", |trouble| &trouble.new)?;
+        // A rule that is tried before its first start has nothing to be compared with.
+        if !self.topics.is_empty() && self.rules.today == self.rules.new {
+            return self.list(f, "Incidents", true, |trouble| &trouble.new);
+        }
+        self.list(f, "Vanish", false, |trouble| &trouble.today)?;
+        self.list(f, "New", false, |trouble| &trouble.new)?;
         let mut both: Vec<_> = self
             .troubles
             .iter()

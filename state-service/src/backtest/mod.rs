@@ -11,7 +11,7 @@ use common::{
     process::{
         config::{Validate, parse_part, program, texts_of_part},
         output, private_files,
-        time::moment_from_now,
+        time::{moment_from_now, now_ms},
     },
     schema,
 };
@@ -28,25 +28,35 @@ use engine::{
 };
 
 use crate::{
-    incidents::rules::RuleFlags,
+    incidents::rules::{RuleFlags, as_ms},
     objects::report::ReportEncoder,
     offline::{OfflineApp, OfflineArgs, encoder},
+    sources::SourceSetting,
 };
 
 mod comparison;
+mod foreign;
 mod logs;
 mod picture;
 mod recorded;
 mod rules;
+mod samples;
+mod sorted_replay;
 mod sorter;
+mod source_topics;
 mod sources;
 mod warm_up;
 
 use comparison::Comparison;
+use foreign::ForeignReader;
 use rules::UsedRules;
+use sources::ReplayResult;
 
 /// Memory for the objects of one replay, in bytes.
 const OBJECTS_BYTES: usize = 32 << 20;
+
+/// The ids of the schemas with which a backtest encodes reports. No registry has given out so many.
+const SCHEMA_IDS: [u32; 3] = [0x7fff_fff0, 0x7fff_fff1, 0x7fff_fff2];
 
 /// What would other rules have done? Runs the current rules and new ones over past reports, and compares their incidents
 ///
@@ -76,6 +86,16 @@ struct BacktestConfig<S: Scenario> {
     /// Read this recording instead of the reports topic: reports as JSON, in any order; - for standard input
     #[arg(long, value_name = "FILE")]
     recording: Option<PathBuf>,
+    /// Read this topic instead of the reports topic, as the service would; repeatable. The topics in the service's settings are read
+    /// only before its first start
+    #[arg(
+        long = "source-topic",
+        env = "SOURCE_TOPIC",
+        value_name = "TOPIC[=MAPPING]",
+        value_delimiter = ',',
+        value_parser = SourceSetting::parse
+    )]
+    source_topics: Vec<SourceSetting>,
     /// A flag that the service currently runs with, such as quorum=3; repeatable
     #[arg(long, value_name = "FLAG=VALUE")]
     today: Vec<String>,
@@ -185,7 +205,7 @@ pub(crate) fn main<S: Scenario>(args: &[OsString]) -> ExitCode {
     given
         .application
         .run(("backtest", S::name()), ExitCode::FAILURE, |application| {
-            let has_today = (args.iter()).any(|arg| arg.as_encoded_bytes().starts_with(b"--today"));
+            let has_today = has_flag(args, "--today");
             let (archived, source) = rules::of_today::<S>(
                 application,
                 given.recording.is_some() || given.logs.has_files(),
@@ -202,14 +222,21 @@ pub(crate) fn main<S: Scenario>(args: &[OsString]) -> ExitCode {
             });
             let rules = UsedRules { source, today, new };
             let configs = split(&archived.to_args()).map(parse);
-            run(&configs, rules, application).map(|()| ExitCode::SUCCESS)
+            run(&configs, rules, application, args).map(|()| ExitCode::SUCCESS)
         })
+}
+
+/// Is this flag on the command line, and not only in the service's settings?
+fn has_flag(args: &[OsString], flag: &str) -> bool {
+    let mut words = args.iter().filter_map(|word| word.to_str());
+    words.any(|word| word.split('=').next() == Some(flag))
 }
 
 fn run<S: Scenario>(
     configs: &[BacktestConfig<S>; 2],
     rules: UsedRules,
     application: &OfflineApp,
+    args: &[OsString],
 ) -> anyhow::Result<()> {
     let config = &configs[0];
     let codecs =
@@ -224,6 +251,12 @@ fn run<S: Scenario>(
         },
         max_skew: config.max_skew,
     };
+    if has_flag(args, "--mapping") {
+        let hooks = config.logs.hooks::<S>()?;
+        if let Some(mapping) = config.logs.mapping_of_samples(&hooks) {
+            return samples::show(&factory, &hooks, mapping, &config.logs.files, config.json);
+        }
+    }
     if config.logs.has_files() {
         let time = config.since.unwrap_or(i64::MIN)..=config.until.unwrap_or(i64::MAX);
         let findings = logs::replay(&factory, &config.logs, time, rules.new, config.json)?;
@@ -237,15 +270,7 @@ fn run<S: Scenario>(
     let read = match &config.recording {
         Some(path) => sources::recording(&factory, path, config.since, config.until)
             .with_context(|| path.display().to_string())?,
-        None => {
-            let until_ms = config
-                .until
-                .unwrap_or(i64::MAX)
-                .min(common::process::time::now_ms());
-            let since_ms = config.since.unwrap_or(until_ms.saturating_sub(86_400_000));
-            let from_ms = warm_up::begin_ms(&factory, since_ms, config.warm_up)?;
-            sources::topic(&factory, from_ms, since_ms..until_ms)?
-        }
+        None => replay_topics(&factory, config, has_flag(args, "--source-topic"))?,
     };
     let comparison = Comparison {
         rules,
@@ -262,6 +287,28 @@ fn run<S: Scenario>(
         comparison.to_string()
     });
     Ok(())
+}
+
+/// Replays the reports topic, which also has the reports by HTTP and the commands of operators. The source topics are read instead if
+/// the command line names them, or if the service has never run.
+fn replay_topics<'f, S: Scenario>(
+    factory: &'f ReplayFactory<'f, S>,
+    config: &BacktestConfig<S>,
+    is_asked: bool,
+) -> anyhow::Result<ReplayResult> {
+    let until_ms = config.until.unwrap_or(i64::MAX).min(now_ms());
+    let since_ms = config.since.unwrap_or(until_ms.saturating_sub(86_400_000));
+    let application = factory.application;
+    let reports = &application.names.reports;
+    let settings = SourceSetting::others(&config.source_topics, reports);
+    if settings.is_empty() || !is_asked && application.open(reports).is_ok() {
+        let from_ms = warm_up::begin_ms(factory, since_ms, config.warm_up)?;
+        return sources::topic(factory, from_ms, since_ms..until_ms);
+    }
+    let foreign = ForeignReader::new(factory, &settings, &config.logs.hooks::<S>()?)?;
+    let warm_up_ms = factory.earlier_ms().max(config.warm_up.map_or(0, as_ms));
+    let from_ms = since_ms.saturating_sub(warm_up_ms);
+    source_topics::replay(factory, foreign, from_ms, since_ms..until_ms)
 }
 
 /// Makes the replays for today's rules and for the new ones.
@@ -290,11 +337,11 @@ impl<S: Scenario> ReplayFactory<'_, S> {
         let encoder = ReportEncoder {
             scenario: Arc::new(S::new(self.rules[side].scenario.clone())),
             codecs: Arc::clone(&self.codecs),
-            reports: Encoder::new(registry.remember(1, S::report_schema())?),
+            reports: Encoder::new(registry.remember(SCHEMA_IDS[0], S::report_schema())?),
         };
         let schemas = [
-            registry.remember(2, checks.schema())?,
-            registry.remember(3, checks.window_schema())?,
+            registry.remember(SCHEMA_IDS[1], checks.schema())?,
+            registry.remember(SCHEMA_IDS[2], checks.window_schema())?,
         ];
         Ok((encoder, schemas.map(|schema| Some(schema.id))))
     }

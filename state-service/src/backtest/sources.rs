@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use common::{
     avro::{
         Schema, recording,
@@ -23,7 +23,7 @@ use common::{
 };
 use engine::{
     runtime::{
-        kafka::fetch::{Fetched, Fetcher, SourceRecord},
+        kafka::fetch::{Fetched, Fetcher},
         task::Schemas,
     },
     scenario::Scenario,
@@ -36,9 +36,8 @@ use serde_json::Value;
 use tokio::runtime::Handle;
 
 use super::{
-    ReplayFactory,
-    recorded::RecordedValues,
-    sorter::{RecordedReport, ReportSorter},
+    ReplayFactory, foreign::RecordCounts, recorded::RecordedValues, sorted_replay::SortedReplay,
+    sorter::RecordedReport,
 };
 use crate::offline::archived_rules;
 
@@ -46,8 +45,6 @@ use crate::offline::archived_rules;
 const BATCH: usize = 1_000;
 /// Timestamps that are out of order by more than this time, in ms, are not explained by clocks and retries.
 const MAX_DISORDER_MS: i64 = 60_000;
-/// Memory for sorting a recording, in bytes. It holds about four million reports.
-const SORT_BYTES: usize = 512 << 20;
 /// The beginning of the year 2100. A recording has no clock that `--max-skew` could refer to, so this limits its times.
 const MAX_TIME_MS: i64 = 4_102_444_800_000;
 
@@ -60,10 +57,12 @@ pub(super) struct ReplayResult {
     /// Number of records of the topic whose timestamp is in the future, or far behind that of an earlier record.
     pub(super) misdated: u64,
     pub(super) found: [ReplayEvent; 2],
+    /// Empty unless source topics were read.
+    pub(super) topics: Vec<RecordCounts>,
 }
 
 impl ReplayResult {
-    fn finish<S: Scenario>(&mut self, replays: [Replay<S>; 2]) -> anyhow::Result<()> {
+    pub(super) fn finish<S: Scenario>(&mut self, replays: [Replay<S>; 2]) -> anyhow::Result<()> {
         for (all, replay) in self.found.iter_mut().zip(replays) {
             let found = replay.finish(self.time.end)?;
             all.incidents.extend(found.incidents);
@@ -203,28 +202,9 @@ pub(super) fn recording<S: Scenario>(
         Some("-") => Box::new(BufReader::new(io::stdin())),
         _ => Box::new(BufReader::new(File::open(path)?)),
     })?;
-    let registry = &factory.application.registry;
     let [(of_today, ids), (of_new, _)] = [factory.encoder(0)?, factory.encoder(1)?];
     let values = RecordedValues::<S::Report>::new(S::report_schema())?;
-    let mut replays = factory.replays(0, 1)?;
-    let (mut records, mut first_ms, mut last_ms) = (0, i64::MAX, i64::MIN);
-    let mut replay = |sorter: &mut ReportSorter, is_at_end| {
-        while let Some(report) = sorter.pop(is_at_end) {
-            let at_ms = report.observed_at_ms;
-            let record = SourceRecord {
-                offset: i64::try_from(records)?,
-                timestamp_ms: Some(at_ms),
-                key: Some(report.object.as_bytes()),
-                value: Some(&report.value),
-            };
-            for replay in &mut replays {
-                replay.feed(&record, at_ms, &mut BlockingLookup(registry))?;
-            }
-            (records, first_ms, last_ms) = (records + 1, first_ms.min(at_ms), at_ms);
-        }
-        anyhow::Ok(())
-    };
-    let mut sorter = ReportSorter::new(SORT_BYTES);
+    let mut sorted = SortedReplay::new(factory)?;
     for (line, number) in lines.zip(1_u64..) {
         let add = || {
             let line = line?;
@@ -255,7 +235,7 @@ pub(super) fn recording<S: Scenario>(
             if until_ms.is_some_and(|until_ms| observed_at_ms > until_ms) {
                 return Ok(());
             }
-            sorter.push(RecordedReport {
+            sorted.add(RecordedReport {
                 observed_at_ms,
                 sequence: sequence.unwrap_or_default(),
                 value: report.value.as_slice().into(),
@@ -264,17 +244,10 @@ pub(super) fn recording<S: Scenario>(
         };
         // The error can quote the line.
         add().map_err(|why| anyhow!("line {number}: {}", printable(&format!("{why:#}"))))?;
-        replay(&mut sorter, false)?;
     }
-    replay(&mut sorter, true)?;
-    ensure!(records > 0, "the recording has no reports of this time");
-    let time =
-        since_ms.unwrap_or(first_ms).max(first_ms)..until_ms.unwrap_or(last_ms).min(MAX_TIME_MS);
-    let mut read = ReplayResult {
-        time,
-        records,
-        ..ReplayResult::default()
-    };
-    read.finish(replays)?;
-    Ok(read)
+    sorted.finish(|all| {
+        let all = all.context("the recording has no reports of this time")?;
+        let start_ms = since_ms.unwrap_or(all.start).max(all.start);
+        Ok(start_ms..until_ms.unwrap_or(all.end).min(MAX_TIME_MS))
+    })
 }

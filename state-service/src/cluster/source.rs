@@ -1,8 +1,9 @@
-//! Knows whether the source topic is being copied, and words the cause if it is not. Times are in ms since 1970.
+//! Knows whether the source topics are being copied, and names the topic and the cause if they are not. Times are in ms since 1970.
 
 use std::{sync::OnceLock, time::Duration};
 
 use engine::runtime::task::fates::Fates;
+use itertools::Itertools as _;
 use parking_lot::Mutex;
 
 use super::lag::MAX_LAG_MS;
@@ -10,7 +11,7 @@ use super::lag::MAX_LAG_MS;
 /// A failure must last this long before the instance is not ready, and a sample of the progress is outdated after it; in ms.
 const SETTLED_MS: i64 = 5_000;
 
-/// Why records of the source topic wait, if any do.
+/// Why records of a source topic wait, if any do.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) enum SourceDelay {
     /// They can be read, but were not copied yet.
@@ -22,7 +23,7 @@ pub(crate) enum SourceDelay {
     Unknown(String),
 }
 
-/// Why alarms from the source topic do not get through.
+/// Why alarms from the source topics do not get through.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SourceProblem {
     pub(crate) kind: SourceProblemKind,
@@ -39,19 +40,34 @@ pub(crate) enum SourceProblemKind {
     Failure,
 }
 
-/// What an instance knows about its source topic. Without one, it has no problem.
+/// What an instance knows about its source topics. Without any, it has no problem. Methods name a topic by its index.
 #[derive(Debug, Default)]
 pub(crate) struct SourceHealth {
-    /// The topic, and the `--open-transaction-limit`.
-    settings: OnceLock<(String, Duration)>,
+    settings: OnceLock<SourceSettings>,
     facts: Mutex<SourceFacts>,
     /// The records that have become dead letters.
     pub(crate) losses: Mutex<Fates>,
 }
 
-#[derive(Debug, Clone, Default)]
+#[derive(Debug)]
+pub(crate) struct SourceSettings {
+    pub(crate) topics: Vec<String>,
+    /// Each topic with its mapping. All instances must have the same ones.
+    pub(crate) identities: Vec<String>,
+    pub(crate) open_transaction_limit: Duration,
+}
+
+#[derive(Debug, Default)]
 struct SourceFacts {
     started_ms: i64,
+    topics: Vec<TopicFacts>,
+    /// Since when this instance cannot copy although that is its job, and why.
+    failure: Option<(i64, String)>,
+}
+
+#[derive(Debug, Default)]
+struct TopicFacts {
+    name: String,
     /// `None` until the records that the topic had at the start are copied.
     copied_until_ms: Option<i64>,
     delay: SourceDelay,
@@ -59,40 +75,49 @@ struct SourceFacts {
     sampled_ms: i64,
     /// When `delay` was last an open transaction.
     held_ms: i64,
-    /// Since when this instance cannot copy although that is its job, and why.
-    failure: Option<(i64, String)>,
 }
 
 impl SourceHealth {
-    pub(crate) fn start(&self, topic: &str, open_transaction_limit: Duration, now_ms: i64) {
-        self.facts.lock().started_ms = now_ms;
-        self.set_delay(SourceDelay::Backlog, now_ms);
-        self.settings
-            .get_or_init(|| (topic.to_owned(), open_transaction_limit));
+    pub(crate) fn start(&self, settings: SourceSettings, now_ms: i64) {
+        let topics = settings.topics.iter().map(|name| TopicFacts {
+            name: name.clone(),
+            sampled_ms: now_ms,
+            ..TopicFacts::default()
+        });
+        *self.facts.lock() = SourceFacts {
+            started_ms: now_ms,
+            topics: topics.collect(),
+            failure: None,
+        };
+        self.settings.get_or_init(|| settings);
     }
 
-    /// The names of this instance's source topics.
+    /// See [`SourceSettings::identities`].
     pub(crate) fn topics(&self) -> Vec<String> {
-        Vec::from_iter(self.settings.get().map(|(topic, _)| topic.clone()))
+        let settings = self.settings.get();
+        settings.map_or_default(|settings| settings.identities.clone())
     }
 
-    pub(crate) fn set_copied_until(&self, at_ms: i64) {
-        self.facts.lock().copied_until_ms = Some(at_ms);
+    pub(crate) fn set_copied_until(&self, topic: usize, at_ms: i64) {
+        self.facts.lock().topics[topic].copied_until_ms = Some(at_ms);
     }
 
-    pub(crate) fn set_delay(&self, delay: SourceDelay, now_ms: i64) {
-        let mut facts = self.facts.lock();
+    /// Returns the previous delay.
+    pub(crate) fn set_delay(&self, topic: usize, delay: SourceDelay, now_ms: i64) -> SourceDelay {
+        let facts = &mut self.facts.lock().topics[topic];
         if matches!(delay, SourceDelay::OpenTransaction(_)) {
             facts.held_ms = now_ms;
         }
-        facts.delay = delay;
         facts.sampled_ms = now_ms;
+        std::mem::replace(&mut facts.delay, delay)
     }
 
-    pub(crate) fn copier_fails(&self, why: String, now_ms: i64) {
-        let failure = &mut self.facts.lock().failure;
-        let since_ms = failure.as_ref().map_or(now_ms, |(since_ms, _)| *since_ms);
-        *failure = Some((since_ms, why));
+    /// `topic` is the one that has caused the failure, if any has.
+    pub(crate) fn copier_fails(&self, topic: Option<&str>, why: &str, now_ms: i64) {
+        let mut facts = self.facts.lock();
+        let topics = topic.map_or_else(|| names(facts.topics.iter()), str::to_owned);
+        let since_ms = facts.failure.as_ref().map_or(now_ms, |(at_ms, _)| *at_ms);
+        facts.failure = Some((since_ms, format!("cannot copy topic {topics}: {why}")));
     }
 
     pub(crate) fn copier_works(&self) {
@@ -101,24 +126,23 @@ impl SourceHealth {
 
     /// `others` are the ids of the instances with other source topics.
     pub(super) fn problem(&self, others: &[String], now_ms: i64) -> Option<SourceProblem> {
-        let (topic, open_transaction_limit) = self.settings.get()?;
+        let open_transaction_limit = self.settings.get()?.open_transaction_limit;
         let facts = self.facts.lock();
         if let Some((since_ms, why)) = &facts.failure
             && now_ms - since_ms >= SETTLED_MS
         {
-            let why = format!("cannot copy topic {topic}: {why}");
             return Some(SourceProblem {
                 kind: SourceProblemKind::Failure,
-                why,
+                why: why.clone(),
             });
         }
-        let behind_ms = now_ms - facts.copied_until_ms.unwrap_or(facts.started_ms);
-        if behind_ms <= MAX_LAG_MS {
-            return None;
-        }
-        let why = format!("topic {topic} is behind: {}", facts.cause(others, now_ms));
+        let lags = facts.topics.iter().map(|one| facts.lag_ms(one, now_ms));
+        let behind_ms = lags.max().filter(|ms| *ms > MAX_LAG_MS)?;
+        let stalled = facts.stalled(now_ms);
+        let cause = stalled.first()?.cause(others, now_ms);
+        let why = format!("topic {} is behind: {cause}", names(stalled.into_iter()));
         let is_tolerated = facts.is_held(now_ms)
-            && Duration::from_millis(behind_ms.unsigned_abs()) < *open_transaction_limit;
+            && Duration::from_millis(behind_ms.unsigned_abs()) < open_transaction_limit;
         let kind = match is_tolerated {
             true => SourceProblemKind::Tolerated,
             false => SourceProblemKind::Behind,
@@ -131,18 +155,52 @@ impl SourceHealth {
         if let Some(problem) = self.problem(others, now_ms) {
             return (problem.kind != SourceProblemKind::Tolerated).then_some(problem.why);
         }
-        let (topic, _) = self.settings.get()?;
         let facts = self.facts.lock();
-        let may_be_behind = facts.copied_until_ms.is_none() && !facts.is_held(now_ms);
+        let unknown = facts.topics.iter();
+        let topics = names(unknown.filter(|one| one.copied_until_ms.is_none()));
+        let may_be_behind = !topics.is_empty() && !facts.is_held(now_ms);
         may_be_behind
-            .then(|| format!("topic {topic} is not copied up to this instance's start yet"))
+            .then(|| format!("topic {topics} is not copied up to this instance's start yet"))
     }
 }
 
+fn names<'t>(topics: impl Iterator<Item = &'t TopicFacts>) -> String {
+    topics.map(|topic| &topic.name).join(", ")
+}
+
 impl SourceFacts {
-    /// Do records wait for an open transaction, or in the backlog that one has just left?
+    fn lag_ms(&self, topic: &TopicFacts, now_ms: i64) -> i64 {
+        now_ms - topic.copied_until_ms.unwrap_or(self.started_ms)
+    }
+
+    /// Do records wait only for an open transaction, or in the backlog that one has just left?
     fn is_held(&self, now_ms: i64) -> bool {
-        now_ms - self.held_ms < SETTLED_MS
+        self.topics
+            .iter()
+            .any(|one| now_ms - one.held_ms < SETTLED_MS)
+            && !self.topics.iter().any(TopicFacts::is_unknown)
+    }
+
+    /// The topics that hold up the copier. All others wait for them, so a topic with a cause of its own is named alone.
+    fn stalled(&self, now_ms: i64) -> Vec<&TopicFacts> {
+        let all = || self.topics.iter();
+        let has_transaction =
+            |one: &&TopicFacts| matches!(one.delay, SourceDelay::OpenTransaction(_));
+        match all()
+            .find(|one| one.is_unknown())
+            .or(all().find(has_transaction))
+        {
+            Some(topic) => vec![topic],
+            None => all()
+                .filter(|one| self.lag_ms(one, now_ms) > MAX_LAG_MS)
+                .collect(),
+        }
+    }
+}
+
+impl TopicFacts {
+    fn is_unknown(&self) -> bool {
+        matches!(self.delay, SourceDelay::Unknown(_))
     }
 
     /// The text has no changing numbers, so that all instances report the same problem.
@@ -178,8 +236,17 @@ mod tests {
     const START_MS: i64 = 1_000_000;
 
     fn started() -> SourceHealth {
+        started_with(&["audit"])
+    }
+
+    fn started_with(topics: &[&str]) -> SourceHealth {
         let health = SourceHealth::default();
-        health.start("audit", Duration::from_mins(2), START_MS);
+        let settings = SourceSettings {
+            topics: topics.iter().map(ToString::to_string).collect(),
+            identities: Vec::new(),
+            open_transaction_limit: Duration::from_mins(2),
+        };
+        health.start(settings, START_MS);
         health
     }
 
@@ -212,7 +279,7 @@ mod tests {
             (held, 120, 120, "Behind", "transaction on partition 3"),
         ] {
             let health = started();
-            health.set_delay(delay, START_MS + sampled * 1_000);
+            health.set_delay(0, delay, START_MS + sampled * 1_000);
             let problem = problem_at(&health, &[], now);
             assert!(problem.starts_with(kind), "{problem}");
             assert!(problem.contains(cause), "{problem}");
@@ -221,10 +288,31 @@ mod tests {
     }
 
     #[test]
+    fn of_several_topics_the_one_that_holds_up_the_others_is_named() {
+        use SourceDelay::{Backlog, OpenTransaction, Unknown};
+        let held = OpenTransaction(vec![3]);
+        let gone = Unknown("no leader".into());
+        // Topic `a` is idle, and so is not behind.
+        for (delays, expected) in [
+            ([Backlog, Backlog, Backlog], "Behind: topic b, c is behind"),
+            ([Backlog, Backlog, held.clone()], "Tolerated: topic c is"),
+            ([Backlog, held, gone], "Behind: topic c is"),
+        ] {
+            let health = started_with(&["a", "b", "c"]);
+            health.set_copied_until(0, START_MS + 11_000);
+            for (topic, delay) in delays.into_iter().enumerate() {
+                health.set_delay(topic, delay, START_MS + 11_000);
+            }
+            let problem = problem_at(&health, &[], 11);
+            assert!(problem.starts_with(expected), "{problem}");
+        }
+    }
+
+    #[test]
     fn an_instance_with_other_sources_is_named_once_records_wait() {
         let health = started();
         let others = ["b".to_owned()];
-        health.set_delay(SourceDelay::Backlog, START_MS + 10_000);
+        health.set_delay(0, SourceDelay::Backlog, START_MS + 10_000);
         assert_eq!(problem_at(&health, &others, 10), "none");
         assert!(problem_at(&health, &others, 11).contains("instance b"));
     }
@@ -236,19 +324,19 @@ mod tests {
         let health = started();
         assert!(!is_ready(&health));
         assert_eq!(problem_at(&health, &[], 1), "none");
-        health.set_copied_until(START_MS);
+        health.set_copied_until(0, START_MS);
         assert!(is_ready(&health));
 
         let held = started();
-        held.set_delay(SourceDelay::OpenTransaction(vec![0]), START_MS);
+        held.set_delay(0, SourceDelay::OpenTransaction(vec![0]), START_MS);
         assert!(is_ready(&held));
     }
 
     #[test]
     fn a_failure_counts_if_it_lasts() {
         let health = started();
-        health.copier_fails("first".into(), START_MS);
-        health.copier_fails("second".into(), START_MS + 4_000);
+        health.copier_fails(None, "first", START_MS);
+        health.copier_fails(None, "second", START_MS + 4_000);
         assert_eq!(problem_at(&health, &[], 4), "none");
         assert!(problem_at(&health, &[], 5).contains("cannot copy topic audit: second"));
         health.copier_works();

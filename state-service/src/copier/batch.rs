@@ -1,36 +1,47 @@
 //! Writes the copies and the dead letters of one transaction.
 
-use common::{
-    kafka::{self, record::TopicRecord},
-    process::time::now_ms,
-};
+use common::{kafka, process::time::now_ms};
 use engine::{
     runtime::task::{count_dead_letter, dead_letter},
     service::{Reason, Rejected},
-    voting::audit::changelog::source_record,
 };
-use rdkafka::{message::BorrowedMessage, producer::BaseRecord};
+use rdkafka::{
+    Message as _,
+    producer::{BaseRecord, Producer as _},
+};
 
 use super::{
     TopicCopier,
-    history::History,
-    meaning::{Original, RecordCopy},
+    meaning::{Copies, RecordCopy},
+    original::Original,
 };
+use crate::metrics::SOURCE_RECORDS;
 
 /// A transaction takes no more records when it has this size, in bytes.
 const FULL_BYTES: usize = 8 << 20;
-/// Room for the header with the time, and for Kafka's framing of a record and its batch; in bytes.
+/// Room for our own headers, and for Kafka's framing of a record and its batch; in bytes.
 const FRAMING_BYTES: usize = 256;
 /// Maximum length of the explanation in a dead letter, in bytes. It can quote the record.
 const MAX_DETAIL_BYTES: usize = 4 << 10;
 
-/// The records of one transaction.
+/// The numbers of a topic's records, by what has become of them.
+#[derive(Clone, Copy, Default)]
+struct Outcomes {
+    copied: u64,
+    skipped: u64,
+    rejected: u64,
+}
+
+/// The records since the last commit. The transaction begins with the first one that is written.
 pub(super) struct Batch<'a> {
     copier: &'a TopicCopier,
     producer: &'a kafka::Producer,
     /// The `max.message.bytes` of the reports topic.
     max_message_bytes: usize,
+    has_begun: bool,
     bytes: usize,
+    /// For each source topic.
+    outcomes: Vec<Outcomes>,
     /// Why records have become dead letters.
     rejections: Vec<Rejected>,
 }
@@ -45,7 +56,9 @@ impl<'a> Batch<'a> {
             copier,
             producer,
             max_message_bytes,
+            has_begun: false,
             bytes: 0,
+            outcomes: vec![Outcomes::default(); copier.from.len()],
             rejections: Vec::new(),
         }
     }
@@ -54,25 +67,53 @@ impl<'a> Batch<'a> {
         self.bytes >= FULL_BYTES
     }
 
-    pub(super) fn add(
-        &mut self,
-        message: &BorrowedMessage<'_>,
-        original: &Original,
-        history: Option<&History>,
-    ) -> anyhow::Result<()> {
-        let record = &original.record;
-        let history = history.filter(|history| history.contains(record));
-        let header_bytes = kafka::native::header_bytes(message);
-        self.bytes += bytes_of(record.key.as_deref(), record.value.as_deref()) + header_bytes;
-        let copies = self.copier.meaning.copies(message, original, history)?;
-        match copies.and_then(|copies| self.if_all_fit(copies, header_bytes)) {
-            Ok(copies) => copies.into_iter().try_for_each(|copy| self.send(copy)),
-            Err(why) => self.reject(record, why),
-        }
+    pub(super) fn has_begun(&self) -> bool {
+        self.has_begun
     }
 
-    /// Counts the dead letters for the metrics and the watchdog. Call this after the commit.
-    pub(super) fn count_rejections(&self) {
+    /// Begins the transaction, unless it has begun.
+    pub(super) fn begin(&mut self) -> anyhow::Result<()> {
+        if !std::mem::replace(&mut self.has_begun, true) {
+            self.producer.begin_transaction()?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn add(&mut self, original: &Original<'_>, copies: Copies) -> anyhow::Result<()> {
+        let mut rejected = copies.rejected;
+        if copies.records.is_empty() && rejected.is_none() {
+            self.outcomes[original.source].skipped += 1;
+            return Ok(());
+        }
+        self.begin()?;
+        // A copy may have all headers of its original.
+        let header_bytes = kafka::native::header_bytes(&original.message);
+        for copy in copies.records {
+            let bytes = bytes_of(copy.key.as_deref(), copy.value.as_deref()) + header_bytes;
+            match self.check_size(bytes) {
+                Ok(()) => self.send(copy, bytes)?,
+                Err(why) => _ = rejected.get_or_insert(why),
+            }
+        }
+        match rejected {
+            Some(why) => self.reject(original, why)?,
+            None => self.outcomes[original.source].copied += 1,
+        }
+        Ok(())
+    }
+
+    /// Counts the records for the metrics and the watchdog. Call this after the commit.
+    pub(super) fn count(&self) {
+        for (topic, outcomes) in self.copier.from.iter().zip(&self.outcomes) {
+            for (outcome, count) in [
+                ("copied", outcomes.copied),
+                ("skipped", outcomes.skipped),
+                ("rejected", outcomes.rejected),
+            ] {
+                metrics::counter!(SOURCE_RECORDS, "topic" => topic.clone(), "outcome" => outcome)
+                    .increment(count);
+            }
+        }
         for rejected in &self.rejections {
             count_dead_letter(rejected.reason);
         }
@@ -83,27 +124,18 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// A copy that the brokers reject would fail each attempt to commit. `header_bytes` is the size of the original's headers,
-    /// of which a copy may have all.
-    fn if_all_fit(
-        &self,
-        copies: Vec<RecordCopy>,
-        header_bytes: usize,
-    ) -> Result<Vec<RecordCopy>, Rejected> {
+    /// A copy that the brokers reject would fail each attempt to commit.
+    fn check_size(&self, bytes: usize) -> Result<(), Rejected> {
         let allowed = self.max_message_bytes;
-        for copy in &copies {
-            let bytes = bytes_of(copy.key.as_deref(), copy.value.as_deref()) + header_bytes;
-            if bytes > allowed {
-                let topic = &self.copier.names.reports;
-                let why =
-                    format!("{bytes} bytes, but topic {topic} has max.message.bytes={allowed}");
-                return Err(Rejected::new(Reason::TooLarge, why));
-            }
+        if bytes <= allowed {
+            return Ok(());
         }
-        Ok(copies)
+        let topic = &self.copier.names.reports;
+        let why = format!("{bytes} bytes, but topic {topic} has max.message.bytes={allowed}");
+        Err(Rejected::new(Reason::TooLarge, why))
     }
 
-    fn send(&self, copy: RecordCopy) -> anyhow::Result<()> {
+    fn send(&mut self, copy: RecordCopy, bytes: usize) -> anyhow::Result<()> {
         let record = BaseRecord {
             partition: Some(copy.partition.try_into()?),
             key: copy.key.as_deref(),
@@ -112,18 +144,18 @@ impl<'a> Batch<'a> {
             ..BaseRecord::to(&self.copier.names.reports)
         };
         self.producer.send(record).map_err(|(error, _)| error)?;
+        self.bytes += bytes;
         Ok(())
     }
 
-    fn reject(&mut self, record: &TopicRecord, mut why: Rejected) -> anyhow::Result<()> {
+    fn reject(&mut self, original: &Original<'_>, mut why: Rejected) -> anyhow::Result<()> {
         why.detail
             .truncate(why.detail.floor_char_boundary(MAX_DETAIL_BYTES));
         let copier = self.copier;
-        let partition = record.partition.unsigned_abs();
         let letter = dead_letter(
-            &record.topic,
-            partition,
-            &source_record(record),
+            original.topic,
+            original.message.partition().unsigned_abs(),
+            &original.as_source_record(),
             why.clone(),
             now_ms(),
         );
@@ -131,6 +163,8 @@ impl<'a> Batch<'a> {
         let mut written = BaseRecord::<[u8], [u8]>::to(&copier.names.dead_letters).payload(&value);
         written.key = letter.key.as_deref();
         self.producer.send(written).map_err(|(error, _)| error)?;
+        self.bytes += bytes_of(letter.key.as_deref(), Some(&value));
+        self.outcomes[original.source].rejected += 1;
         self.rejections.push(why);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Selects the reports that a scenario takes from the past of its source topic, at its first start.
+//! Selects the reports that a scenario takes from the past of a source topic, when it first reads that topic.
 //!
 //! Only a report that would still count is copied. Older ones would look like reports that came too late, and one that its
 //! agent has replaced would repeat an incident that is over.
@@ -10,10 +10,7 @@ use std::{
     hash::{BuildHasher as _, RandomState},
 };
 
-use common::{
-    kafka::{self, record::TopicRecord},
-    schema::CheckFields,
-};
+use common::{kafka, schema::CheckFields};
 
 use super::topic::{Offsets, SourceTopic};
 use crate::objects::source::SourceReport;
@@ -66,10 +63,13 @@ pub(crate) struct History {
     hasher: RandomState,
 }
 
+/// The partition and the offset of a record.
+type Place = (i32, i64);
+
 struct LatestReport {
     observed_at_ms: i64,
-    /// Its partition and offset. A report without any valid time gets a slightly different one each time that it is read.
-    place: (i32, i64),
+    /// A report without any valid time gets a slightly different one each time that it is read.
+    place: Place,
 }
 
 impl History {
@@ -86,18 +86,18 @@ impl History {
         &self.start.ends
     }
 
-    pub(super) fn contains(&self, record: &TopicRecord) -> bool {
-        let end = self.ends().get(&record.partition);
-        end.is_some_and(|end| record.offset < *end)
+    pub(super) fn contains(&self, (partition, offset): Place) -> bool {
+        let end = self.ends().get(&partition);
+        end.is_some_and(|end| offset < *end)
     }
 
-    /// Such a record is ignored even if it is invalid.
-    pub(super) fn is_too_old(&self, record: &TopicRecord) -> bool {
-        record.timestamp_ms < Some(self.start.at_ms.saturating_sub(self.freshness_ms))
+    /// A record with such a timestamp is ignored even if it is invalid.
+    pub(super) fn is_too_old(&self, timestamp_ms: Option<i64>) -> bool {
+        timestamp_ms < Some(self.start.at_ms.saturating_sub(self.freshness_ms))
     }
 
     /// Call this for each report of the history, before the first call of [`Self::still_counts`].
-    pub(super) fn add(&mut self, record: &TopicRecord, report: &SourceReport, check: &CheckFields) {
+    pub(super) fn add(&mut self, place: Place, report: &SourceReport, check: &CheckFields) {
         let vote = self.vote_of(report, check);
         let is_latest = match self.latest.get(&vote) {
             Some(latest) => report.observed_at_ms >= latest.observed_at_ms,
@@ -106,7 +106,7 @@ impl History {
         if is_latest {
             let latest = LatestReport {
                 observed_at_ms: report.observed_at_ms,
-                place: (record.partition, record.offset),
+                place,
             };
             self.latest.insert(vote, latest);
         }
@@ -115,14 +115,13 @@ impl History {
     /// Did the report count at the first start?
     pub(super) fn still_counts(
         &self,
-        record: &TopicRecord,
+        place: Place,
         report: &SourceReport,
         check: &CheckFields,
     ) -> bool {
         let latest = self.latest.get(&self.vote_of(report, check));
         let has_later = latest.is_some_and(|latest| {
-            latest.observed_at_ms > report.observed_at_ms
-                && latest.place != (record.partition, record.offset)
+            latest.observed_at_ms > report.observed_at_ms && latest.place != place
         });
         // Events add up, instead of replacing each other.
         let is_replaced = has_later && check.events_needed.is_none();
@@ -162,24 +161,16 @@ fn only_the_latest_report_of_each_vote_counts_while_it_is_fresh() {
         (report("d", 20), &event, true),
         (report("d", 10), &event, true),
     ];
-    let record = |offset| TopicRecord {
-        topic: "audit".to_owned(),
-        partition: 0,
-        offset,
-        timestamp_ms: None,
-        key: None,
-        value: None,
-    };
     let start = FirstStart {
         at_ms: NOW,
         ends: Offsets::new(),
     };
     let mut history = History::new(start, 60_000);
     for (offset, (report, check, _)) in (0..).zip(&cases) {
-        history.add(&record(offset), report, check);
+        history.add((0, offset), report, check);
     }
     for (offset, (report, check, counts)) in (0..).zip(&cases) {
-        let found = history.still_counts(&record(offset), report, check);
+        let found = history.still_counts((0, offset), report, check);
         assert_eq!(found, *counts, "case {offset}");
     }
 }

@@ -2,20 +2,10 @@
 
 use std::sync::Arc;
 
-use common::{avro::Schema, kafka::record::TopicRecord};
 use engine::{runtime::task::ORIGINAL_TIME, service::Rejected};
-use rdkafka::message::{BorrowedMessage, Header, OwnedHeaders};
+use rdkafka::message::{Header, OwnedHeaders};
 
-use super::{history::History, write_time::WriteTime};
-
-/// A record of the source topic.
-pub(crate) struct Original {
-    /// If a header names a known schema, the value has the frame of that schema.
-    pub(super) record: TopicRecord,
-    /// The schema of the value, or why the registry does not have it. `None` if the value has no frame.
-    pub(super) schema: Option<Result<Arc<Schema>, String>>,
-    pub(super) time: WriteTime,
-}
+use super::{history::History, original::Original};
 
 /// A record for the reports topic.
 pub(crate) struct RecordCopy {
@@ -25,22 +15,32 @@ pub(crate) struct RecordCopy {
     pub(super) headers: OwnedHeaders,
 }
 
-/// The copies of a record, or the reason for its dead letter. A record without copies is skipped.
-pub(crate) type Copies = Result<Vec<RecordCopy>, Rejected>;
+/// What becomes of a record. The default is that it is skipped.
+#[derive(Default)]
+pub(crate) struct Copies {
+    pub(super) records: Vec<RecordCopy>,
+    /// The reason for its dead letter. A record with several items can have both copies and a dead letter.
+    pub(super) rejected: Option<Rejected>,
+}
 
-/// What the records of a source topic mean to an application.
-pub(crate) trait Meaning: Send + Sync {
+/// Makes the [`Meaning`] for one pass over the records.
+pub(crate) type NewMeaning = Arc<dyn Fn() -> Box<dyn Meaning> + Send + Sync>;
+
+/// What the records of the source topics mean to an application. One value sees each record at most once.
+pub(crate) trait Meaning {
     /// Decides what becomes of a record. With a `history`, the record is a part of it. Fails if another attempt can have a
     /// different result.
     fn copies(
-        &self,
-        message: &BorrowedMessage<'_>,
-        original: &Original,
+        &mut self,
+        original: &Original<'_>,
         history: Option<&History>,
     ) -> anyhow::Result<Copies>;
 
+    /// The records so far were committed.
+    fn note_commit(&mut self) {}
+
     /// The time that the content of a record names, in ms since 1970. It replaces a wrong timestamp.
-    fn own_time_ms(&self, _: &Original) -> Option<i64> {
+    fn own_time_ms(&mut self, _: &Original<'_>) -> Option<i64> {
         None
     }
 
@@ -50,7 +50,7 @@ pub(crate) trait Meaning: Send + Sync {
     }
 
     /// Adds the reports of a record to `history`. Fails like [`Self::copies`].
-    fn add_to_history(&self, _: &Original, _: &mut History) -> anyhow::Result<()> {
+    fn add_to_history(&mut self, _: &Original<'_>, _: &mut History) -> anyhow::Result<()> {
         Ok(())
     }
 }

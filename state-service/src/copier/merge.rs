@@ -51,16 +51,16 @@ impl<R> MergedPartition<R> {
 }
 
 impl<R> Merge<R> {
-    /// All records from before `read_until_ms` are known to be before `next_offsets`.
-    pub(super) fn new(next_offsets: impl Iterator<Item = i64>, read_until_ms: Option<i64>) -> Self {
-        let partition = |next_offset| MergedPartition {
+    /// Each partition starts with its next offset, and a time before which all its records are known to be before that offset.
+    pub(super) fn new(starts: impl Iterator<Item = (i64, Option<i64>)>) -> Self {
+        let partition = |(next_offset, read_until_ms)| MergedPartition {
             next_offset,
             head: None,
             record_time: None,
             ends: PartitionEnds::new(read_until_ms),
         };
         Self {
-            partitions: next_offsets.map(partition).collect(),
+            partitions: starts.map(partition).collect(),
             merged_ms: None,
         }
     }
@@ -134,14 +134,14 @@ impl<R> Merge<R> {
         Some(record)
     }
 
-    /// For each partition, the offset after the records that were taken.
-    pub(super) fn next_offsets(&self) -> impl Iterator<Item = i64> {
-        self.partitions.iter().map(|one| one.next_offset)
+    /// For each of these partitions, the offset after the records that were taken.
+    pub(super) fn next_offsets(&self, indexes: Range<usize>) -> impl Iterator<Item = i64> {
+        self.partitions[indexes].iter().map(|one| one.next_offset)
     }
 
-    /// All records that were written before this time were taken.
-    pub(super) fn read_until_ms(&self) -> Option<i64> {
-        let all = self.partitions.iter();
+    /// All records of these partitions that were written before this time were taken.
+    pub(super) fn read_until_ms(&self, indexes: Range<usize>) -> Option<i64> {
+        let all = self.partitions[indexes].iter();
         all.map(|one| one.ends.read_until_ms()).min().flatten()
     }
 }
@@ -162,7 +162,7 @@ mod tests {
     /// Each partition has the timestamps of its fetched records in seconds, and its end. All was read until second 100. Returns
     /// the timestamps in the order of the merge, until it must wait.
     fn merged(partitions: &[(&[i64], i64)]) -> Vec<i64> {
-        let mut merge = Merge::new(partitions.iter().map(|_| 0), Some(100_000));
+        let mut merge = Merge::new(partitions.iter().map(|_| (0, Some(100_000))));
         let mut fetched = Vec::new();
         for (index, (records, end)) in partitions.iter().enumerate() {
             merge.add_end(index, *end, NOW_MS..NOW_MS);
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn the_markers_at_the_end_of_a_partition_are_skipped() {
-        let mut merge = Merge::new([0, 0].into_iter(), None);
+        let mut merge = Merge::new([(0, None); 2].into_iter());
         merge.add_end(0, 3, NOW_MS..NOW_MS);
         merge.set_head(1, "record", Some(at(500_000)));
         assert_eq!(merge.oldest(NOW_MS), None);
@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn a_partition_whose_end_is_no_longer_sampled_does_not_count_as_idle() {
         for (sampled_ms, is_idle) in [(NOW_MS - TOLERANCE_MS, true), (NOW_MS - 5_000, false)] {
-            let mut merge = Merge::new([0, 0].into_iter(), None);
+            let mut merge = Merge::new([(0, None); 2].into_iter());
             merge.add_end(0, 0, sampled_ms..sampled_ms);
             merge.set_head(1, (), Some(at(NOW_MS)));
             assert_eq!(merge.oldest(NOW_MS).is_some(), is_idle);

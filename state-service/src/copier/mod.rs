@@ -1,4 +1,4 @@
-//! Copies the records of another topic into the reports topic of this application, exactly once.
+//! Copies the records of other topics into the reports topic of this application, exactly once.
 //!
 //! An application cannot work on another topic directly, because it writes to its reports topic: ticks, commands, and records
 //! that move to another key.
@@ -6,9 +6,9 @@
 //! The owner of partition 0 copies. All instances use the same transactional id, so a new owner fences the old one. A
 //! [`session`] repeats these steps:
 //!
-//! 1. The [`reader`] returns the records of all partitions [in the order](merge) in which they [were written](write_time).
-//! 2. The application's [`meaning`] turns each record into copies, or rejects it.
-//! 3. A [`batch`] writes those in a transaction, which ends with the [`position`].
+//! 1. The [`reader`] returns the records of all their partitions [in the order](merge) in which they [were written](write_time).
+//! 2. The application's [`meaning`] turns each record into copies, skips it, or rejects it.
+//! 3. A [`batch`] writes those in a transaction, which ends with the [`position`] in each topic.
 //!
 //! The consumer group gets the offsets too. From there, all instances learn the [`progress`].
 
@@ -29,8 +29,9 @@ use rdkafka::ClientConfig;
 use crate::cluster::Cluster;
 pub(crate) use for_scenario::ForScenario;
 pub(crate) use for_service::ForService;
-pub(crate) use meaning::Meaning;
+pub(crate) use meaning::NewMeaning;
 use session::CopySession;
+use topic::TopicContext;
 
 mod batch;
 mod ends;
@@ -39,8 +40,10 @@ mod for_service;
 mod history;
 mod meaning;
 mod merge;
+mod original;
 mod position;
 mod progress;
+mod queues;
 mod reader;
 mod schemas;
 mod session;
@@ -64,10 +67,11 @@ pub(crate) struct TopicCopier {
     pub(crate) kafka: kafka::KafkaArgs,
     pub(crate) registry: Registry,
     pub(crate) cluster: Arc<Cluster>,
-    pub(crate) meaning: Arc<dyn Meaning>,
+    pub(crate) new_meaning: NewMeaning,
     /// See [`name_of_copier`].
     pub(crate) name: String,
-    pub(crate) from: String,
+    /// The names of the source topics.
+    pub(crate) from: Vec<String>,
     pub(crate) names: TopicNames,
     pub(crate) positions: Encoder<SourcePosition>,
     pub(crate) dead_letters: Encoder<DeadLetter>,
@@ -104,13 +108,17 @@ impl TopicCopier {
     }
 
     fn report_failure(&self, error: &anyhow::Error) {
-        let error = kafka::explain(error);
+        let topic = error.downcast_ref::<TopicContext>();
+        let explained = kafka::explain(error);
+        let prefix = topic.map(|topic| format!("{topic}: ")).unwrap_or_default();
+        let why = explained.trim_start_matches(&prefix);
+        let topic = topic.map(|topic| topic.0.as_str());
         tracing::warn!(
-            error,
-            topic = self.from,
-            "cannot copy the source topic, retrying"
+            error = why,
+            topic,
+            "cannot copy the source topics, retrying"
         );
-        self.cluster.source.copier_fails(error, now_ms());
+        self.cluster.source.copier_fails(topic, why, now_ms());
     }
 
     fn first_task(&self) -> Option<LocalTask> {

@@ -1,4 +1,4 @@
-//! How far the source topic was copied, and how that is stored. This code is pure.
+//! How far a source topic was copied, and how that is stored. This code is pure.
 //!
 //! The stored [`SourcePosition`] has one map of numbers, with these keys:
 //!

@@ -1,11 +1,11 @@
-//! Finds out up to which time the source topic was copied, and what holds it up.
+//! Finds out up to which time each source topic was copied, and what holds it up.
 //!
-//! Each instance compares the offsets of the copier's consumer group with the high watermarks of the topic. It needs no word
+//! Each instance compares the offsets of the copier's consumer group with the high watermarks of the topics. It needs no word
 //! from the copier, so it also notices if no instance copies at all.
 
-use std::{collections::BTreeMap, convert::Infallible, ops::Range, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, ops::Range, sync::Arc, time::Duration};
 
-use anyhow::ensure;
+use anyhow::{anyhow, ensure};
 use common::{kafka, process::time::now_ms};
 use rdkafka::consumer::Consumer as _;
 
@@ -72,7 +72,8 @@ struct ProgressWatcher {
     uncommitted: kafka::Consumer,
     /// Its ends are the last stable offsets.
     committed: kafka::Consumer,
-    progress: CopyProgress,
+    /// For each topic.
+    progress: Vec<CopyProgress>,
 }
 
 impl ProgressWatcher {
@@ -80,30 +81,47 @@ impl ProgressWatcher {
         Ok(Self {
             uncommitted: copier.uncommitted_client()?,
             committed: kafka::create(&copier.consumer_config())?,
-            progress: CopyProgress::default(),
+            progress: copier
+                .from
+                .iter()
+                .map(|_| CopyProgress::default())
+                .collect(),
             copier,
         })
     }
 
-    /// Informs the engine of the progress, and returns why the remaining records wait.
-    fn sample(&mut self) -> anyhow::Result<SourceDelay> {
+    /// Informs the engine and the health checks of the progress.
+    fn sample(&mut self) {
         for client in [&self.uncommitted, &self.committed] {
             kafka::native::serve_logs(client.client());
         }
-        let topic = SourceTopic::describe(&self.uncommitted, &self.copier.from)?;
-        if topic.id != self.progress.topic_id {
-            self.progress.topic_id.clone_from(&topic.id);
-            self.progress.partitions.clear();
+        let cluster = Arc::clone(&self.copier.cluster);
+        for source in 0..self.progress.len() {
+            let sampled = self.sample_topic(source);
+            self.copier.note_delay(source, sampled);
+            if let Some(until_ms) = self.progress[source].copied_until_ms() {
+                cluster.source.set_copied_until(source, until_ms);
+            }
+        }
+        let all = self.progress.iter().map(CopyProgress::copied_until_ms);
+        if let Some(until_ms) = all.min().flatten() {
+            cluster.query.set_copied_until(until_ms);
+        }
+    }
+
+    /// Returns why the remaining records of a topic wait.
+    fn sample_topic(&mut self, source: usize) -> anyhow::Result<SourceDelay> {
+        let topic = SourceTopic::describe(&self.uncommitted, source, &self.copier.from[source])?;
+        let progress = &mut self.progress[source];
+        if topic.id != progress.topic_id {
+            progress.topic_id.clone_from(&topic.id);
+            progress.partitions.clear();
         }
         let copied = topic.committed(&self.uncommitted)?;
         let asked_ms = now_ms();
         let ends = topic.ends(&self.uncommitted)?;
-        self.progress.add(&copied, &ends, asked_ms..now_ms())?;
-        if let Some(until_ms) = self.progress.copied_until_ms() {
-            self.copier.cluster.query.set_copied_until(until_ms);
-            self.copier.cluster.source.set_copied_until(until_ms);
-        }
-        let mut held = self.progress.behind(asked_ms - EXPLAINED_AFTER_MS);
+        progress.add(&copied, &ends, asked_ms..now_ms())?;
+        let mut held = progress.behind(asked_ms - EXPLAINED_AFTER_MS);
         if !held.is_empty() {
             let stable = topic.ends(&self.committed)?;
             held.retain(|at| stable.get(at) <= copied.get(at) && stable.get(at) < ends.get(at));
@@ -119,36 +137,46 @@ impl TopicCopier {
     /// Keeps the engine and the health checks informed of the copier's progress.
     pub(super) async fn watch_progress(&self) -> Infallible {
         let mut watcher = None;
-        let mut is_failing = false;
         loop {
-            let sampled = self.sample(&mut watcher).await;
-            let was_failing = std::mem::replace(&mut is_failing, sampled.is_err());
-            let delay = sampled.unwrap_or_else(|error| {
-                let error = kafka::explain(&error);
-                if !was_failing {
-                    tracing::warn!(
-                        error,
-                        topic = self.from,
-                        "cannot find out how far the source topic was copied, retrying"
-                    );
+            if let Err(error) = self.sample(&mut watcher).await {
+                for source in 0..self.from.len() {
+                    self.note_delay(source, Err(anyhow!("{error:#}")));
                 }
-                SourceDelay::Unknown(error)
-            });
-            self.cluster.source.set_delay(delay, now_ms());
+            }
             tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
     }
 
     /// Lends the watcher in `slot` to a thread for one sample. Creates the watcher if there is none.
-    async fn sample(&self, slot: &mut Option<ProgressWatcher>) -> anyhow::Result<SourceDelay> {
+    async fn sample(&self, slot: &mut Option<ProgressWatcher>) -> anyhow::Result<()> {
         let mut watcher = match slot.take() {
             Some(watcher) => watcher,
             None => ProgressWatcher::new(self.clone())?,
         };
-        let sample = move || (watcher.sample(), watcher);
-        let (delay, watcher) = tokio::task::spawn_blocking(sample).await?;
-        *slot = Some(watcher);
-        delay
+        let sample = move || {
+            watcher.sample();
+            watcher
+        };
+        *slot = Some(tokio::task::spawn_blocking(sample).await?);
+        Ok(())
+    }
+
+    /// Logs only the first of several failures in a row.
+    fn note_delay(&self, source: usize, sampled: anyhow::Result<SourceDelay>) {
+        let delay = sampled.unwrap_or_else(|error| SourceDelay::Unknown(kafka::explain(&error)));
+        let before = self
+            .cluster
+            .source
+            .set_delay(source, delay.clone(), now_ms());
+        if let SourceDelay::Unknown(error) = delay
+            && !matches!(before, SourceDelay::Unknown(_))
+        {
+            tracing::warn!(
+                error,
+                topic = self.from[source],
+                "cannot find out how far the source topic was copied, retrying"
+            );
+        }
     }
 }
 

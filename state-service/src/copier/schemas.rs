@@ -11,19 +11,21 @@ use common::{
         registry::Registry,
         wire::{self, SchemaRef},
     },
-    kafka::{native::last_header, record::TopicRecord},
+    kafka::native::last_header,
 };
 use engine::runtime::task::{Schemas as _, lookup::SchemaLookup};
-use rdkafka::message::BorrowedMessage;
+use rdkafka::{Message as _, message::BorrowedMessage};
 use tokio::runtime::Handle;
 
-use super::{meaning::Original, write_time::WriteTime};
+use super::original::Framing;
+use crate::sources::JsonSchemas;
 
 /// Clones share their lookups, and remember the registry's answers.
 #[derive(Clone)]
 pub(super) struct SourceSchemas {
     registry: Registry,
     lookup: SchemaLookup,
+    json: JsonSchemas,
 }
 
 impl SourceSchemas {
@@ -32,36 +34,46 @@ impl SourceSchemas {
         Self {
             lookup: SchemaLookup::new(registry.clone(), Handle::current()),
             registry,
+            json: JsonSchemas::default(),
         }
     }
 
-    /// The record of `message` with its schema. The record has existed for at least `age`.
+    /// Finds the schema of a record that has existed for at least `age`.
     ///
     /// # Errors
     /// This schema is being looked up. Try again later.
-    pub(super) fn original(
+    pub(super) fn framing(
         &mut self,
         message: &BorrowedMessage<'_>,
-        time: WriteTime,
         age: Duration,
-    ) -> Result<Original, SchemaRef> {
-        let mut record = TopicRecord::of(message);
-        let header = last_header(message, wire::SCHEMA_HEADER).and_then(SchemaRef::of_header);
-        if let (Some(named), Some(datum)) = (header, &mut record.value) {
-            self.registry.note_use(named, age);
-            if let Ok(id) = self.lookup.id_of(named).ok_or(named)? {
-                datum.splice(..0, wire::header(id));
-            }
-        }
-        let schema = match wire::split(record.value.as_deref().unwrap_or_default()) {
-            Ok((id, _)) => Some(self.schema(id, age)?),
-            Err(_) => None,
+    ) -> Result<Framing, SchemaRef> {
+        let Some(value) = message.payload() else {
+            return Ok(Framing::default());
         };
-        Ok(Original {
-            record,
-            schema,
-            time,
-        })
+        let framed = self.framed_by_header(message, value, age)?;
+        let schema = match wire::split(framed.as_deref().unwrap_or(value)) {
+            Ok((id, datum)) if !self.json.is_json(SchemaRef::Id(id), datum) => {
+                Some(self.schema(id, age)?)
+            }
+            _ => None,
+        };
+        Ok(Framing { schema, framed })
+    }
+
+    /// `datum` with the frame of its schema, if it is not JSON, and a header names a known schema.
+    fn framed_by_header(
+        &mut self,
+        message: &BorrowedMessage<'_>,
+        datum: &[u8],
+        age: Duration,
+    ) -> Result<Option<Vec<u8>>, SchemaRef> {
+        let header = last_header(message, wire::SCHEMA_HEADER).and_then(SchemaRef::of_header);
+        let Some(named) = header.filter(|named| !self.json.is_json(*named, datum)) else {
+            return Ok(None);
+        };
+        self.registry.note_use(named, age);
+        let id = self.lookup.id_of(named).ok_or(named)?;
+        Ok(id.ok().map(|id| [&wire::header(id), datum].concat()))
     }
 
     fn schema(&mut self, id: u32, age: Duration) -> Result<Result<Arc<Schema>, String>, SchemaRef> {

@@ -1,6 +1,9 @@
-//! One attempt to copy. It lasts until something fails, the source topic changes, or this instance loses partition 0.
+//! One attempt to copy. It lasts until something fails, a source topic changes, or this instance loses partition 0.
 
-use std::time::{Duration, Instant};
+use std::{
+    slice,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context as _, ensure};
 use common::{kafka, process::time::now_ms};
@@ -9,6 +12,7 @@ use engine::runtime::{
     task::source_position::SourcePosition,
 };
 use rdkafka::{
+    TopicPartitionList,
     consumer::{Consumer as _, ConsumerGroupMetadata},
     producer::{BaseRecord, Producer as _},
 };
@@ -16,16 +20,20 @@ use rdkafka::{
 use super::{
     REQUEST_TIMEOUT, RETRY_INTERVAL, TopicCopier,
     batch::Batch,
-    history::{FirstStart, History},
+    history::History,
+    meaning::Meaning,
     position::CopyPosition,
-    reader::{FetchedRecord, OrderedReader, SourceQueues},
+    queues::SourceQueues,
+    reader::OrderedReader,
     schemas::SourceSchemas,
-    topic::{SourceTopic, has_reached, max_message_bytes},
+    topic::{SourceTopic, TopicContext, has_reached, max_message_bytes},
 };
 
-/// A transaction collects records for this time.
+/// A transaction collects records for at most this time.
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
-/// How often an idle copier checks the source topic and its consumer group.
+/// While all records are skipped, the positions are committed this often. The progress is sampled once a second.
+const SKIPPING_INTERVAL: Duration = Duration::from_millis(500);
+/// How often an idle copier checks the source topics and its consumer group.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// librdkafka's default of `batch.size`, in bytes.
 const USUAL_BATCH_BYTES: usize = 1_000_000;
@@ -39,13 +47,44 @@ pub(super) struct CopySession<'a> {
     /// Asks for metadata and offsets, and reads no records.
     consumer: kafka::Consumer,
     group: ConsumerGroupMetadata,
-    topic: SourceTopic,
+    topics: Vec<SourceTopic>,
     /// Of the reports topic.
     max_message_bytes: usize,
 }
 
+/// How far the copying has come. The lists have an entry for each topic.
+struct CopyState<'q> {
+    reader: OrderedReader<'q>,
+    meaning: Box<dyn Meaning>,
+    /// As of the last commit.
+    positions: Vec<CopyPosition>,
+    histories: Vec<Option<History>>,
+}
+
+impl CopyState<'_> {
+    /// The topics whose positions have moved since the last commit.
+    fn moved(&self) -> Vec<usize> {
+        let has_moved =
+            |topic: &usize| self.reader.next_offsets(*topic) != self.positions[*topic].offsets;
+        (0..self.positions.len()).filter(has_moved).collect()
+    }
+
+    /// Adds records to `batch`, until its time or its size is used up.
+    fn fill(&mut self, batch: &mut Batch<'_>) -> anyhow::Result<()> {
+        let deadline = Instant::now() + BATCH_INTERVAL;
+        while !batch.is_full()
+            && let Some(original) = self.reader.next(deadline)?
+        {
+            let history = self.histories[original.source].as_ref();
+            let history = history.filter(|history| history.contains(original.place()));
+            batch.add(&original, self.meaning.copies(&original, history)?)?;
+        }
+        Ok(())
+    }
+}
+
 impl<'a> CopySession<'a> {
-    /// Returns without an error if this instance does not own partition 0, or if the source topic has changed.
+    /// Returns without an error if this instance does not own partition 0, or if a source topic has changed.
     pub(super) fn run(
         copier: &'a TopicCopier,
         schemas: SourceSchemas,
@@ -54,22 +93,27 @@ impl<'a> CopySession<'a> {
         if !is_mine() {
             return Ok(());
         }
-        // Read the position only after the previous owner was fenced.
+        // Read the positions only after the previous owner was fenced.
         let session = Self::connect(copier, schemas, is_mine)?;
-        let Some(position) = copier.find_start(&session.consumer, &session.topic, is_mine)? else {
+        let starts = copier.find_starts(&session.consumer, &session.topics, is_mine)?;
+        let Some(positions) = starts else {
             return Ok(());
         };
-        // This stores the first start, so that a later session takes the same records for the history.
-        session.commit_alone(&position)?;
-        let history = match position
-            .first_start
-            .clone()
-            .zip(copier.meaning.history_ms())
-        {
-            Some((start, history_ms)) => Some(session.read_history(start, history_ms)?),
-            None => None,
-        };
-        session.copy_from(position, history)
+        // This stores the first starts, so that a later session takes the same records for the histories.
+        session.commit_alone(&positions)?;
+        let topics = session.topics.iter().zip(&positions);
+        let histories = topics.map(|(topic, position)| {
+            let history = session.read_history(topic, position);
+            history.context(topic.about())
+        });
+        let histories = histories.collect::<anyhow::Result<_>>()?;
+        let queues = SourceQueues::open(copier, &session.topics, &positions)?;
+        session.copy(&mut CopyState {
+            reader: session.reader_of(&queues),
+            meaning: (copier.new_meaning)(),
+            positions,
+            histories,
+        })
     }
 
     fn connect(
@@ -90,122 +134,146 @@ impl<'a> CopySession<'a> {
         let producer: kafka::Producer = kafka::create(&config)?;
         claim_id(&producer, REQUEST_TIMEOUT)?;
         let consumer: kafka::Consumer = kafka::create(&copier.consumer_config())?;
+        let topics = copier.from.iter().enumerate().map(|(source, name)| {
+            SourceTopic::describe(&consumer, source, name).context(TopicContext(name.clone()))
+        });
         Ok(Self {
             copier,
             schemas,
             is_mine,
             producer,
             group: consumer.group_metadata().context("no consumer group")?,
-            topic: SourceTopic::describe(&consumer, &copier.from)?,
+            topics: topics.collect::<anyhow::Result<_>>()?,
             consumer,
             max_message_bytes,
         })
     }
 
-    /// Reads the whole history, including the part that an earlier session has copied.
-    fn read_history(&self, start: FirstStart, history_ms: i64) -> anyhow::Result<History> {
-        let offsets = start.history_offsets(&self.consumer, &self.topic, history_ms)?;
+    fn reader_of<'q>(&self, queues: &'q SourceQueues) -> OrderedReader<'q> {
+        OrderedReader::new(queues, (self.copier.new_meaning)(), self.schemas.clone())
+    }
+
+    /// Reads the whole history of a topic, including the part that an earlier session has copied. `None` if all of it is copied.
+    fn read_history(
+        &self,
+        topic: &SourceTopic,
+        position: &CopyPosition,
+    ) -> anyhow::Result<Option<History>> {
+        let mut meaning = (self.copier.new_meaning)();
+        let Some((start, history_ms)) = position.first_start.clone().zip(meaning.history_ms())
+        else {
+            return Ok(None);
+        };
+        let beginning = CopyPosition {
+            offsets: start.history_offsets(&self.consumer, topic, history_ms)?,
+            ..CopyPosition::default()
+        };
         let mut history = History::new(start, history_ms);
-        if has_reached(&offsets, history.ends()) {
-            return Ok(history);
+        if has_reached(&beginning.offsets, history.ends()) {
+            return Ok(Some(history));
         }
-        let meaning = &*self.copier.meaning;
-        let queues = SourceQueues::open(self.copier, &self.topic, &offsets)?;
-        let mut reader = queues.reader(meaning, self.schemas.clone(), None);
-        while !has_reached(&reader.next_offsets(), history.ends()) {
+        let queues = SourceQueues::open(self.copier, slice::from_ref(topic), &[beginning])?;
+        let mut reader = self.reader_of(&queues);
+        while !has_reached(&reader.next_offsets(0), history.ends()) {
             ensure!((self.is_mine)(), "this instance has lost partition 0");
             reader.refresh()?;
             let deadline = Instant::now() + BATCH_INTERVAL;
-            while let Some((_, original)) = reader.next(deadline)? {
-                if history.contains(&original.record) {
+            while let Some(original) = reader.next(deadline)? {
+                if history.contains(original.place()) {
                     meaning.add_to_history(&original, &mut history)?;
                 }
             }
             self.report_health(&reader);
         }
-        Ok(history)
+        Ok(Some(history))
     }
 
-    fn copy_from(
-        &self,
-        mut position: CopyPosition,
-        mut history: Option<History>,
-    ) -> anyhow::Result<()> {
-        let queues = SourceQueues::open(self.copier, &self.topic, &position.offsets)?;
-        let meaning = &*self.copier.meaning;
-        let mut reader = queues.reader(meaning, self.schemas.clone(), position.copied_until_ms);
+    fn copy(&self, state: &mut CopyState<'_>) -> anyhow::Result<()> {
+        let new_batch = || Batch::new(self.copier, &self.producer, self.max_message_bytes);
+        let mut batch = new_batch();
         let mut checked = Instant::now();
         while (self.is_mine)() {
-            reader.refresh()?;
-            let first = reader.next(Instant::now() + BATCH_INTERVAL)?;
-            if first.is_some() || reader.next_offsets() != position.offsets {
-                self.producer.begin_transaction()?;
-                let batch = self.write_batch(first, &mut reader, history.as_ref())?;
+            state.reader.refresh()?;
+            state.fill(&mut batch)?;
+            let moved = state.moved();
+            if batch.has_begun() || !moved.is_empty() && checked.elapsed() >= SKIPPING_INTERVAL {
+                batch.begin()?;
                 // Kafka's client continues in a recreated topic at the old offsets, so the batch could have skipped records.
-                if self.topic.has_changed(&self.consumer)? {
+                if self.has_any_changed()? {
                     return Ok(self.producer.abort_transaction(REQUEST_TIMEOUT)?);
                 }
-                advance(&mut position, &reader);
-                self.commit(&position)?;
-                batch.count_rejections();
-                history.take_if(|_| position.first_start.is_none());
+                self.commit_moved(state, &moved)?;
+                std::mem::replace(&mut batch, new_batch()).count();
                 checked = Instant::now();
             } else if checked.elapsed() >= CHECK_INTERVAL {
-                if self.topic.has_changed(&self.consumer)? {
+                if self.has_any_changed()? {
                     return Ok(());
                 }
-                self.restore_group_offsets(&position)?;
+                self.restore_group_offsets(&state.positions)?;
                 checked = Instant::now();
             }
-            self.report_health(&reader);
+            self.report_health(&state.reader);
         }
         Ok(())
     }
 
-    /// Writes the copies of `first` and the following records, until the time or the size of a batch is used up.
-    fn write_batch<'q>(
-        &self,
-        first: Option<FetchedRecord<'q>>,
-        reader: &mut OrderedReader<'q>,
-        history: Option<&History>,
-    ) -> anyhow::Result<Batch<'_>> {
-        let deadline = Instant::now() + BATCH_INTERVAL;
-        let mut batch = Batch::new(self.copier, &self.producer, self.max_message_bytes);
-        let mut next = first;
-        while let Some((message, original)) = next {
-            batch.add(&message, &original, history)?;
-            if batch.is_full() {
-                break;
+    fn has_any_changed(&self) -> anyhow::Result<bool> {
+        for topic in &self.topics {
+            if topic.has_changed(&self.consumer).context(topic.about())? {
+                return Ok(true);
             }
-            next = reader.next(deadline)?;
         }
-        Ok(batch)
+        Ok(false)
+    }
+
+    /// Commits the open transaction with the new positions of the `moved` topics.
+    fn commit_moved(&self, state: &mut CopyState<'_>, moved: &[usize]) -> anyhow::Result<()> {
+        for &topic in moved {
+            let position = &mut state.positions[topic];
+            state.reader.advance(topic, position);
+            state.histories[topic].take_if(|_| position.first_start.is_none());
+        }
+        self.commit(&state.positions, moved.iter().copied())?;
+        state.meaning.note_commit();
+        Ok(())
     }
 
     /// Kafka deletes the offsets of a group that has committed nothing for some days.
-    fn restore_group_offsets(&self, position: &CopyPosition) -> anyhow::Result<()> {
-        if self.topic.committed(&self.consumer)? != position.offsets {
-            self.commit_alone(position)?;
+    fn restore_group_offsets(&self, positions: &[CopyPosition]) -> anyhow::Result<()> {
+        for (topic, position) in self.topics.iter().zip(positions) {
+            if topic.committed(&self.consumer).context(topic.about())? != position.offsets {
+                return self.commit_alone(positions);
+            }
         }
         Ok(())
     }
 
-    fn commit_alone(&self, position: &CopyPosition) -> anyhow::Result<()> {
+    fn commit_alone(&self, positions: &[CopyPosition]) -> anyhow::Result<()> {
         self.producer.begin_transaction()?;
-        self.commit(position)
+        self.commit(positions, 0..positions.len())
     }
 
-    /// Commits the open transaction with `position`.
-    fn commit(&self, position: &CopyPosition) -> anyhow::Result<()> {
+    /// Commits the open transaction, and stores the positions of the `moved` topics. The group gets the offsets of all topics,
+    /// because those of an idle one would otherwise expire.
+    fn commit(
+        &self,
+        positions: &[CopyPosition],
+        moved: impl Iterator<Item = usize>,
+    ) -> anyhow::Result<()> {
         let producer = &self.producer;
-        let value = self.copier.positions.encode(&position.stored())?;
-        let record = BaseRecord::to(&self.copier.names.reports)
-            .partition(0)
-            .key(SourcePosition::KEY);
-        producer
-            .send(record.payload(&value))
-            .map_err(|(error, _)| error)?;
-        let offsets = self.topic.list_of(&position.offsets)?;
+        for topic in moved {
+            let value = self.copier.positions.encode(&positions[topic].stored())?;
+            let record = BaseRecord::to(&self.copier.names.reports)
+                .partition(0)
+                .key(SourcePosition::KEY);
+            producer
+                .send(record.payload(&value))
+                .map_err(|(error, _)| error)?;
+        }
+        let mut offsets = TopicPartitionList::new();
+        for (topic, position) in self.topics.iter().zip(positions) {
+            topic.add_to(&mut offsets, &position.offsets)?;
+        }
         producer.send_offsets_to_transaction(&offsets, &self.group, REQUEST_TIMEOUT)?;
         producer.commit_transaction(REQUEST_TIMEOUT)?;
         Ok(())
@@ -214,23 +282,13 @@ impl<'a> CopySession<'a> {
     fn report_health(&self, reader: &OrderedReader<'_>) {
         let health = &self.copier.cluster.source;
         match reader.overdue_schema() {
-            Some(schema) => {
+            Some((topic, schema)) => {
                 let why = format!("a record waits for schema {schema} from the registry");
-                health.copier_fails(why, now_ms());
+                health.copier_fails(Some(topic), &why, now_ms());
             }
             // Some errors come only with the first fetch.
             None if reader.age() < RETRY_INTERVAL => {}
             None => health.copier_works(),
         }
     }
-}
-
-/// Moves `position` past the records that `reader` has returned.
-fn advance(position: &mut CopyPosition, reader: &OrderedReader<'_>) {
-    position.offsets = reader.next_offsets();
-    position.bookmarks.extend(reader.bookmarks());
-    position.copied_until_ms = reader.read_until_ms();
-    position
-        .first_start
-        .take_if(|start| has_reached(&position.offsets, &start.ends));
 }

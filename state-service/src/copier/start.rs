@@ -1,7 +1,8 @@
-//! Finds where the copier continues in the source topic, also if that has lost records since the last commit.
+//! Finds where the copier continues in each source topic, even if that has lost records since the last commit.
 
 use std::ops::Range;
 
+use anyhow::Context as _;
 use common::{
     kafka::{
         self,
@@ -22,17 +23,31 @@ use super::{
 };
 
 impl TopicCopier {
-    /// The position after the last copied records, with an offset for each partition. `None` if this instance has lost
-    /// partition 0.
-    pub(super) fn find_start(
+    /// For each topic, the position after the last copied records. `None` if this instance has lost partition 0.
+    pub(super) fn find_starts(
         &self,
         consumer: &kafka::Consumer,
-        topic: &SourceTopic,
+        topics: &[SourceTopic],
         is_mine: &dyn Fn() -> bool,
-    ) -> anyhow::Result<Option<CopyPosition>> {
+    ) -> anyhow::Result<Option<Vec<CopyPosition>>> {
         let Some(task) = self.await_positions(is_mine)? else {
             return Ok(None);
         };
+        let mut positions = Vec::new();
+        for topic in topics {
+            let position = self.find_start(consumer, topic, &task);
+            positions.push(position.context(topic.about())?);
+        }
+        Ok(Some(positions))
+    }
+
+    /// The position has an offset for each partition.
+    fn find_start(
+        &self,
+        consumer: &kafka::Consumer,
+        topic: &SourceTopic,
+        task: &LocalTask,
+    ) -> anyhow::Result<CopyPosition> {
         let mut position = CopyPosition {
             topic: topic.name.clone(),
             topic_id: topic.id.clone(),
@@ -42,7 +57,7 @@ impl TopicCopier {
         };
         if let Some(stored) = SourcePosition::stored(&task.store, &topic.name)? {
             position = position.combined_with(CopyPosition::of(stored), &self.name)?;
-        } else if let Some(history_ms) = self.meaning.history_ms()
+        } else if let Some(history_ms) = (self.new_meaning)().history_ms()
             && position.offsets.is_empty()
         {
             let start = FirstStart {
@@ -53,7 +68,7 @@ impl TopicCopier {
             position.first_start = Some(start);
         }
         self.fit_to_log(&mut position, consumer, topic)?;
-        Ok(Some(position))
+        Ok(position)
     }
 
     /// Moves `position` to offsets that the partitions have, and back to where a partition was truncated.

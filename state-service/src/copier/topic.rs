@@ -1,6 +1,6 @@
 //! Asks the brokers about topics. All functions block.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
 use anyhow::ensure;
 use common::kafka::{self, KafkaContext, access, topics::topic_id_text};
@@ -19,8 +19,20 @@ const USUAL_MESSAGE_BYTES: usize = 1_048_588;
 /// The next offset of each partition.
 pub(super) type Offsets = BTreeMap<i32, i64>;
 
+/// As the context of an error, names the topic that has caused it.
+#[derive(Debug)]
+pub(super) struct TopicContext(pub(super) String);
+
+impl fmt::Display for TopicContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "topic {}", self.0)
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SourceTopic {
+    /// Its index among the source topics of the application.
+    pub(super) source: usize,
     pub(super) name: String,
     pub(super) partitions: i32,
     /// It changes if the topic is created again.
@@ -28,7 +40,11 @@ pub(super) struct SourceTopic {
 }
 
 impl SourceTopic {
-    pub(super) fn describe(consumer: &kafka::Consumer, name: &str) -> anyhow::Result<Self> {
+    pub(super) fn describe(
+        consumer: &kafka::Consumer,
+        source: usize,
+        name: &str,
+    ) -> anyhow::Result<Self> {
         let metadata = consumer.fetch_metadata(Some(name), REQUEST_TIMEOUT)?;
         let partitions = metadata
             .topics()
@@ -40,25 +56,28 @@ impl SourceTopic {
         );
         let found = access::topics(consumer.client(), &[name], REQUEST_TIMEOUT)?;
         Ok(Self {
+            source,
             name: name.to_owned(),
             partitions: partitions.try_into()?,
             id: found.first().and_then(|topic| topic.id).map(topic_id_text),
         })
     }
 
+    pub(super) fn about(&self) -> TopicContext {
+        TopicContext(self.name.clone())
+    }
+
     /// Was the topic recreated, or has it more partitions now?
     pub(super) fn has_changed(&self, consumer: &kafka::Consumer) -> anyhow::Result<bool> {
         // This takes the logs of the client, which would pile up otherwise.
         kafka::native::serve_logs(consumer.client());
-        Ok(Self::describe(consumer, &self.name)? != *self)
+        Ok(Self::describe(consumer, self.source, &self.name)? != *self)
     }
 
     /// The offsets that the group of `consumer` has committed.
     pub(super) fn committed(&self, consumer: &kafka::Consumer) -> anyhow::Result<Offsets> {
         let all = self.all_at(Offset::Invalid)?;
-        Ok(known_offsets(
-            &consumer.committed_offsets(all, REQUEST_TIMEOUT)?,
-        ))
+        Ok(self.offsets_in(&consumer.committed_offsets(all, REQUEST_TIMEOUT)?))
     }
 
     /// The offset of the oldest record of each partition.
@@ -95,7 +114,7 @@ impl SourceTopic {
         for partition in found.elements() {
             partition.error()?;
         }
-        Ok(known_offsets(&found))
+        Ok(self.offsets_in(&found))
     }
 
     fn all_at(&self, offset: Offset) -> anyhow::Result<TopicPartitionList> {
@@ -105,12 +124,27 @@ impl SourceTopic {
         Ok(list)
     }
 
-    pub(super) fn list_of(&self, offsets: &Offsets) -> anyhow::Result<TopicPartitionList> {
-        let mut list = TopicPartitionList::new();
+    /// Adds these offsets of the topic to `list`.
+    pub(super) fn add_to(
+        &self,
+        list: &mut TopicPartitionList,
+        offsets: &Offsets,
+    ) -> anyhow::Result<()> {
         for (partition, next) in offsets {
             list.add_partition_offset(&self.name, *partition, Offset::Offset(*next))?;
         }
-        Ok(list)
+        Ok(())
+    }
+
+    /// The known offsets that `list` has for the topic.
+    pub(super) fn offsets_in(&self, list: &TopicPartitionList) -> Offsets {
+        let mut offsets = Offsets::new();
+        for one in list.elements_for_topic(&self.name) {
+            if let Offset::Offset(offset) = one.offset() {
+                offsets.insert(one.partition(), offset);
+            }
+        }
+        offsets
     }
 }
 
@@ -126,16 +160,6 @@ pub(super) fn max_message_bytes(client: &ClientConfig, topic: &str) -> anyhow::R
     });
     let limit = limit.unwrap_or(USUAL_MESSAGE_BYTES);
     Ok(limit.min(kafka::LARGEST_RECORD_BYTES))
-}
-
-pub(super) fn known_offsets(list: &TopicPartitionList) -> Offsets {
-    let mut offsets = Offsets::new();
-    for one in list.elements() {
-        if let Offset::Offset(offset) = one.offset() {
-            offsets.insert(one.partition(), offset);
-        }
-    }
-    offsets
 }
 
 /// Have `offsets` come to the `ends` in all partitions?

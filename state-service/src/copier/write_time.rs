@@ -1,4 +1,4 @@
-//! Estimates when a record of the source topic was written. Its producer can give it any timestamp, such as the time of an
+//! Estimates when a record of a source topic was written. Its producer can give it any timestamp, such as the time of an
 //! event, or 0. This code is pure, and times are in ms since 1970.
 
 /// A time can be this much earlier than the record's arrival, because of a slow clock or the producer's retries; in ms.

@@ -12,7 +12,7 @@ use super::{
     HookRequest, Hooks, Mapping, MessageDigest, MonitorWarning, NoVote, RequestRule, Vote,
     mapping::selectors::BodyItem,
     read::{
-        Reading,
+        NamedObject, Reading, objects_of,
         senders::{agent_of, server_of},
         warning::WarningCause,
     },
@@ -75,11 +75,25 @@ impl Hooks {
         request: &HookRequest<'_>,
         on_report: &mut dyn FnMut(Result<Option<Fields<'static>>, String>),
     ) -> MappedBody {
+        self.reports_of(mapping, body, request, Speakers::default(), on_report)
+    }
+
+    /// Like [`Self::reports`], and adds to the `speakers` of earlier bodies.
+    pub(crate) fn reports_of(
+        &self,
+        mapping: &Mapping,
+        body: HookBody<'_>,
+        request: &HookRequest<'_>,
+        speakers: Speakers,
+        on_report: &mut dyn FnMut(Result<Option<Fields<'static>>, String>),
+    ) -> MappedBody {
         let mut on_reduced = |reduced: Reduced| {
             on_report(reduced.map(|vote| vote.map(|vote| self.report_of(vote))));
         };
         let mut reducer = Reducer::new(mapping, request, &mut on_reduced);
-        let mapped = self.votes(mapping, body, request, &mut |vote| reducer.add(vote));
+        let mapped = self.votes(mapping, body, request, speakers, &mut |vote| {
+            reducer.add(vote)
+        });
         reducer.finish();
         mapped
     }
@@ -90,6 +104,7 @@ impl Hooks {
         mapping: &Mapping,
         body: HookBody<'_>,
         request: &HookRequest<'_>,
+        speakers: Speakers,
         on_vote: &mut dyn FnMut(Result<Vote, NoVote>),
     ) -> MappedBody {
         let mut reader = BodyReader {
@@ -102,7 +117,7 @@ impl Hooks {
             batch: None,
             first_voter: None,
             warnings: HashMap::new(),
-            speakers: Speakers::default(),
+            speakers,
             digest: MessageDigest::default(),
         };
         match body {
@@ -175,23 +190,42 @@ impl BodyReader<'_> {
         let sender = self.mapping.slot.agent.text(item);
         let sender = sender.map(|name| name.map(Cow::into_owned));
         let agent = agent_of(self.mapping, &sender, self.request);
-        let mut vote = self.vote(item, &agent);
-        if let Ok(vote) = &mut vote {
-            self.identify(vote, hash);
-            if self
-                .first_voter
-                .as_ref()
-                .is_none_or(|(known, _)| *known != position)
-            {
-                self.first_voter = Some((position, vote.agent().to_owned()));
+        let sender = sender.ok().flatten();
+        let objects = match objects_of(self.mapping, item, self.request) {
+            Ok(objects) => objects,
+            Err(why) => return self.add_outcome(item, &agent, None, Err(why)),
+        };
+        for object in &objects {
+            let mut vote = self.vote(item, object, &agent);
+            if let Ok(vote) = &mut vote {
+                self.identify(vote, hash);
+                self.note_voter(position, vote.agent());
             }
+            self.add_outcome(item, &agent, sender.as_deref(), vote);
         }
-        if let Ok(agent) = &agent
+    }
+
+    fn note_voter(&mut self, position: usize, agent: &str) {
+        let known = self.first_voter.as_ref();
+        if known.is_none_or(|(known, _)| *known != position) {
+            self.first_voter = Some((position, agent.to_owned()));
+        }
+    }
+
+    /// `sender` is the agent that the item itself names.
+    fn add_outcome(
+        &mut self,
+        item: &BodyItem<'_>,
+        agent: &Result<String, String>,
+        sender: Option<&str>,
+        vote: Result<Vote, NoVote>,
+    ) {
+        if let Ok(agent) = agent
             && !matches!(vote, Err(NoVote::Refused(_)))
         {
             self.note_doubts(agent, item, &vote);
-            self.speakers
-                .add(agent, sender.ok().flatten().filter(|_| vote.is_ok()));
+            let sender = sender.filter(|_| vote.is_ok());
+            self.speakers.add(agent, sender.map(str::to_owned));
         }
         let vote = vote.and_then(|vote| self.unless_visitor(vote));
         self.add(vote);
@@ -215,6 +249,7 @@ impl BodyReader<'_> {
     fn vote(
         &mut self,
         item: &BodyItem<'_>,
+        object: &NamedObject<'_>,
         agent: &Result<String, String>,
     ) -> Result<Vote, NoVote> {
         let hooks = self.hooks;
@@ -227,6 +262,7 @@ impl BodyReader<'_> {
             request: self.request,
             mapping: self.mapping,
             item,
+            object,
             agent,
             warn: &mut |cause| self.warn(agent.as_deref().unwrap_or_default(), cause),
         };

@@ -8,8 +8,9 @@ use super::{
     HookRequest, Hooks, Mapping, MonitorWarning, NoVote, Vote,
     mapping::selectors::BodyItem,
     read::{
-        Reading,
+        NamedObject, Reading,
         busy_clients::PageRequest,
+        objects_of,
         pages::is_page,
         vote::{Event, Slot},
     },
@@ -145,18 +146,24 @@ impl Hooks {
         request: &HookRequest<'_>,
         on_line: &mut dyn FnMut(LogLine<'m>),
     ) {
-        let mut on_unpacked = |position, unpacked: Unpacked<'m, '_>| {
-            on_line(match unpacked {
-                Unpacked::Item { mapping, item, .. } => {
-                    self.read_line(position, mapping, item, request)
+        let mut on_unpacked = |position, unpacked: Unpacked<'m, '_>| match unpacked {
+            Unpacked::Item { mapping, item, .. } => match objects_of(mapping, item, request) {
+                Ok(objects) => {
+                    for object in &objects {
+                        on_line(self.read_line(position, mapping, item, object, request));
+                    }
                 }
-                Unpacked::Message => LogLine::without_item(position, NoVote::Message),
-                Unpacked::Refused(why) => LogLine::without_item(position, why.into()),
-                Unpacked::Truncated(count) => {
-                    let why = format!("the sender has left out lines: {count}");
-                    LogLine::without_item(position, why.into())
-                }
-            });
+                Err(why) => on_line(LogLine {
+                    mapping: Some(mapping),
+                    ..LogLine::without_item(position, why)
+                }),
+            },
+            Unpacked::Message => on_line(LogLine::without_item(position, NoVote::Message)),
+            Unpacked::Refused(why) => on_line(LogLine::without_item(position, why.into())),
+            Unpacked::Truncated(count) => {
+                let why = format!("the sender has left out lines: {count}");
+                on_line(LogLine::without_item(position, why.into()));
+            }
         };
         unpack(
             &self.mappings,
@@ -172,6 +179,7 @@ impl Hooks {
         position: usize,
         mapping: &'m Mapping,
         item: &BodyItem<'_>,
+        object: &NamedObject<'_>,
         request: &HookRequest<'_>,
     ) -> LogLine<'m> {
         let mut doubt = None;
@@ -184,6 +192,7 @@ impl Hooks {
             request,
             mapping,
             item,
+            object,
             // The caller knows which edge a file belongs to.
             agent: &Ok(String::new()),
             warn: &mut |cause| doubt = Some(cause),

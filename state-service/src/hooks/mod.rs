@@ -3,7 +3,10 @@
 //! A line passes through the stages [`split`], [`unwrap`], [`recognise`], [`read`] and [`reduce`]; `recognise` drives the first two.
 //! [`body`] runs the stages for a hook, and [`logged`] for a backtest.
 
-use std::path::PathBuf;
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use common::schema::Verdict;
 use ipnet::IpNet;
@@ -52,7 +55,7 @@ pub(crate) type ReportFields = Map<String, Value>;
 /// The hooks of a service, and what they remember of their senders.
 #[derive(Debug)]
 pub(crate) struct Hooks {
-    mappings: Catalogue,
+    mappings: Arc<Catalogue>,
     settings: LogSettings,
     alerts: AlertMemory,
     repeats: RepeatMemory,
@@ -65,13 +68,29 @@ impl Hooks {
     /// # Errors
     /// One sentence for each file with a mistake.
     pub(crate) fn read<V: Verdict>(files: &[PathBuf], schema: &str) -> Result<Self, Vec<String>> {
-        Ok(Self {
-            mappings: Catalogue::read(files, ScenarioTerms::of::<V>(schema))?,
-            settings: LogSettings::default(),
+        let mappings = Catalogue::read(files, ScenarioTerms::of::<V>(schema))?;
+        Ok(Self::new(Arc::new(mappings), LogSettings::default()))
+    }
+
+    /// Has the shipped mappings, for a service that does not vote.
+    pub(crate) fn of_service() -> Self {
+        let mappings = Catalogue::of_shipped(ScenarioTerms::of_service());
+        Self::new(Arc::new(mappings), LogSettings::default())
+    }
+
+    fn new(mappings: Arc<Catalogue>, settings: LogSettings) -> Self {
+        Self {
+            mappings,
+            settings,
             alerts: AlertMemory::default(),
             repeats: RepeatMemory::default(),
             senders: SenderMemory::default(),
-        })
+        }
+    }
+
+    /// The same mappings and settings, for a reader that must not count an item again that these hooks have seen.
+    pub(crate) fn without_memory(&self) -> Self {
+        Self::new(Arc::clone(&self.mappings), self.settings.clone())
     }
 
     /// Lets events count only if their object matches one of `patterns`, unless there are none.
@@ -101,7 +120,26 @@ impl Hooks {
 
     /// The mapping with this name. The error lists the names.
     pub(crate) fn get(&self, name: &str) -> Result<&Mapping, String> {
-        self.mappings.get(name)
+        Ok(self.mappings.get(name)?)
+    }
+
+    /// The mapping in the file `name`, or else the one with this name.
+    pub(crate) fn open(&self, name: &str) -> Result<Arc<Mapping>, String> {
+        let path = Path::new(name);
+        match self.mappings.get(name) {
+            Err(_) if path.extension().is_some() || path.is_file() => {
+                let mapping = self.mappings.read_file(path);
+                mapping
+                    .map(Arc::new)
+                    .map_err(|why| format!("{name}: {why}"))
+            }
+            named => named.cloned(),
+        }
+    }
+
+    /// The names of the mappings from `--mapping`.
+    pub(crate) fn own_names(&self) -> impl Iterator<Item = &str> {
+        self.mappings.own().map(|mapping| mapping.name.as_str())
     }
 
     /// Do the scenario's reports have a field with this name?
@@ -112,6 +150,11 @@ impl Hooks {
     /// One sentence for each of the user's mappings whose reports cannot be read as `R`.
     pub(crate) fn unreadable<R: DeserializeOwned>(&self) -> Vec<String> {
         self.mappings.unreadable::<R>()
+    }
+
+    /// Like [`Self::unreadable`], for one mapping.
+    pub(crate) fn why_unreadable<R: DeserializeOwned>(&self, mapping: &Mapping) -> Option<String> {
+        self.mappings.why_unreadable::<R>(mapping)
     }
 
     /// Call this when all reports of a message were stored.

@@ -109,6 +109,7 @@ impl ObjectService {
             object: Some(&id),
             login,
             is_strict: true,
+            reads_shipper_time: true,
             has_bad_bytes: false,
             arrived_ms,
             index: 0,
@@ -188,6 +189,7 @@ impl ObjectService {
                 object: None,
                 login,
                 is_strict: !batch.is_hook,
+                reads_shipper_time: true,
                 has_bad_bytes: batch.has_bad_bytes,
                 arrived_ms,
                 index: ingested.count + checked.len(),
@@ -264,7 +266,7 @@ impl ObjectService {
 }
 
 /// Logs each kind of warning once a minute for each agent, because most monitors do not show the answer.
-fn log_warning(warning: &MonitorWarning) {
+pub(crate) fn log_warning(warning: &MonitorWarning) {
     static LOGGED: Mutex<Vec<(i64, String)>> = Mutex::new(Vec::new());
     let entry = (now_ms() / 60_000, warning.topic());
     let mut logged = LOGGED.lock();

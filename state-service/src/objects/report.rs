@@ -10,7 +10,7 @@ use common::{
 };
 use engine::{
     runtime::task::intake::check_key,
-    scenario::Scenario,
+    scenario::{ForeignRecord, Scenario},
     voting::processor::{Codecs, check_time},
 };
 
@@ -28,7 +28,7 @@ const CHECK_FIELDS: [&str; 7] = [
     "event_summary",
 ];
 /// These fields identify what an object has stored, or have a format of their own, so their texts never change.
-const STORED_NAMES: [&str; 3] = ["agent_id", "check_id", "event_summary"];
+pub(crate) const STORED_NAMES: [&str; 3] = ["agent_id", "check_id", "event_summary"];
 /// The field in which Fluent Bit adds the time to each record.
 const SHIPPER_TIME: &str = "date";
 
@@ -104,12 +104,14 @@ impl<S: Scenario> ReportEncoder<S> {
 }
 
 /// What a request says about a report, besides the report's own fields.
-pub(super) struct ReportOrigin<'r> {
+pub(crate) struct ReportOrigin<'r> {
     /// The object that the request names.
     pub(super) object: Option<&'r str>,
     pub(super) login: Option<&'r Login>,
     /// Are unknown fields refused?
     pub(super) is_strict: bool,
+    /// Does a report without a time take it from the field that Fluent Bit adds?
+    pub(super) reads_shipper_time: bool,
     /// Were bytes of the request replaced, because they are not UTF-8?
     pub(super) has_bad_bytes: bool,
     /// When the request arrived, in ms since 1970.
@@ -119,6 +121,26 @@ pub(super) struct ReportOrigin<'r> {
 }
 
 impl ReportOrigin<'_> {
+    /// The origin of report number `index` in a `record` of a source topic, which has this `offset`.
+    pub(crate) fn of_record(
+        record: &ForeignRecord<'_>,
+        offset: i64,
+        index: usize,
+        has_bad_bytes: bool,
+    ) -> Self {
+        // A whole backlog can get the same time if its timestamps are wrong. The later report then still wins.
+        let earlier_records = usize::try_from(offset % 1_000_000).unwrap_or_default();
+        Self {
+            object: None,
+            login: None,
+            is_strict: false,
+            reads_shipper_time: false,
+            has_bad_bytes,
+            arrived_ms: record.written_ms,
+            index: earlier_records + index,
+        }
+    }
+
     /// The sequence number of a report that has none, so that the later of two reports with the same time wins. It
     /// counts microseconds. Handling a report takes more than a microsecond, so all numbers of one request are below
     /// those of the client's next request. By this number, the processor recognises a report that the API has dated.
@@ -159,7 +181,7 @@ impl ObjectService {
         let mut added = Vec::new();
         if let Some(time) = fields
             .get(SHIPPER_TIME)
-            .filter(|_| !self.hooks.has_field(SHIPPER_TIME))
+            .filter(|_| origin.reads_shipper_time && !self.hooks.has_field(SHIPPER_TIME))
         {
             let text = time
                 .as_str()
@@ -271,7 +293,7 @@ fn shown(ms: i64) -> humantime::FormattedDuration {
 
 /// Adds what a report lacks: the object, the agent who has logged in, the time, and a sequence number that grows.
 /// Returns the names of the added fields.
-fn complete(fields: &mut Fields<'_>, origin: &ReportOrigin<'_>) -> Vec<&'static str> {
+pub(crate) fn complete(fields: &mut Fields<'_>, origin: &ReportOrigin<'_>) -> Vec<&'static str> {
     let agent = origin.login.map(|login| login.name.as_str());
     let mut added = Vec::new();
     for (name, text) in [("object_id", origin.object), ("agent_id", agent)] {
@@ -304,6 +326,7 @@ mod tests {
             object: Some("shop"),
             login,
             is_strict: true,
+            reads_shipper_time: true,
             has_bad_bytes: false,
             arrived_ms: 7,
             index: 2,

@@ -21,7 +21,7 @@ use super::{
     object_gauges,
     scenario_settings::{ApiSettings, ScenarioSettings, SharedParts},
     schemas::RegisteredSchemas,
-    source_topic::FoundSource,
+    source_topic::FoundSources,
     topics::TopicLayout,
 };
 use crate::{
@@ -103,10 +103,7 @@ async fn prepare(
         (Ok(()), Some(rules)) => archive_rules(rules, &identity, &registry, host, tasks),
         (Ok(()), None) => {}
     }
-    let source = match settings.source_topic {
-        Some(topic) => Some(FoundSource::wait_for(topic, host, &registry).await?),
-        None => None,
-    };
+    let source = FoundSources::wait_for(settings.sources, host, &registry).await?;
 
     let expected_agents = settings.api.agent_rules.max_silence_ms.keys().cloned();
     let shared = SharedParts {
@@ -139,10 +136,8 @@ async fn prepare(
     let app = parts.into_app(Arc::clone(&cluster), layout, Arc::clone(&host.senders))?;
     start_duties(&app, host, tasks);
     if let Some(source) = source {
-        let meaning = ForScenario {
-            objects: Arc::clone(&app.objects),
-            partitions,
-        };
+        let meaning =
+            ForScenario::factory(&app.objects, &host.senders, &source.sources, partitions);
         let cluster = Arc::clone(&cluster);
         let copier = source.into_copier(host, registry, cluster, meaning, dead_letters);
         tasks.spawn(async move { match copier.run().await {} });

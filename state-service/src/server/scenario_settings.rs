@@ -26,6 +26,7 @@ use crate::{
         report::ReportEncoder,
         scenario::{AnyScenario, TypedScenario},
     },
+    sources::Sources,
 };
 
 pub(crate) struct ScenarioSettings {
@@ -35,7 +36,7 @@ pub(crate) struct ScenarioSettings {
     /// The number of instances of all scenarios on this machine, as far as it is known.
     pub(super) processes: usize,
     pub(super) signing_keys: Option<PathBuf>,
-    pub(super) source_topic: Option<String>,
+    pub(super) sources: Sources,
     pub(crate) report_schema: &'static str,
     pub(super) stored_rules: StoredRules,
     /// `None` if a program has built its `Config` itself.
@@ -71,6 +72,8 @@ impl ScenarioSettings {
         let agents_needed = AgentsNeeded::by_rules_of(Arc::clone(&scenario), &config.rules.shared);
         let file = scenario.rule_file().map(str::to_owned);
         let written_rules = flags.map(|flags| RuleSet { flags, file });
+        let api = ApiSettings::of(config, agents_needed)?;
+        let sources = config.read_sources(&api.hooks).map_err(joined)?;
         Ok(Self {
             name: S::name(),
             common: config.common.clone(),
@@ -78,13 +81,13 @@ impl ScenarioSettings {
             processes: config.installed_scenarios.len().max(1)
                 * usize::from(config.installed_instances),
             signing_keys: config.signing_keys.clone(),
-            source_topic: config.other_source_topic().map(str::to_owned),
+            sources: sources.with_scenario(Arc::clone(&scenario)),
             report_schema: S::report_schema(),
             stored_rules: StoredRules::of::<S>(),
             rules_id: config.rules.id(written_rules.as_ref()),
             written_rules,
             forgets: config.rules.forget_after.is_some() || scenario.forget_after_ms().is_some(),
-            api: ApiSettings::of(config, agents_needed)?,
+            api,
             factory: Box::new(TypedFactory::new(config, scenario)),
         })
     }
@@ -117,12 +120,16 @@ fn read_hooks<S: Scenario>(config: &Config<S>) -> anyhow::Result<Hooks> {
         .and_then(|all| all.with_sites(&config.sites))
         .map(|all| all.with_ignored_rules(&config.ignored_rules))
         .map(|all| all.with_proxies(&config.trusted_proxies))
-        .map_err(|errors| anyhow::anyhow!(errors.join("; ")))?;
+        .map_err(joined)?;
     // Only `validate` refuses these, because a service that has run with such a mapping must still start.
     for mistake in hooks.unreadable::<S::Report>() {
         tracing::warn!("{mistake}");
     }
     Ok(hooks)
+}
+
+pub(super) fn joined(errors: Vec<String>) -> anyhow::Error {
+    anyhow::anyhow!(errors.join("; "))
 }
 
 /// What the processors share with the API.

@@ -17,20 +17,21 @@ use engine::{
     voting::agents::signatures::Keyring,
 };
 
-use super::{host::Host, launcher::Launcher, source_topic::FoundSource};
+use super::{host::Host, launcher::Launcher, source_topic::FoundSources};
 use crate::{
     api::{context::ValueApp, values},
     cluster::Cluster,
     config::Common,
     copier::{ForService, TopicCopier},
     objects::{values::ValueService, writer::ReportsWriter},
+    sources::Sources,
     watch::feed::{OutputDecoder, TransitionFeed},
 };
 
-/// Runs the service until `shutdown`. With a `source_topic`, also copies its records to the reports topic.
+/// Runs the service until `shutdown`. Also copies the records of the `sources` to the reports topic.
 pub(crate) async fn run<S: Service>(
     common: Common,
-    source_topic: Option<String>,
+    sources: Sources,
     settings: S::Settings,
     shutdown: Shutdown,
 ) -> anyhow::Result<()> {
@@ -45,7 +46,7 @@ pub(crate) async fn run<S: Service>(
     )
     .await?;
     let copier = OnceLock::new();
-    let starting = prepare::<S>(settings, source_topic, &host, &copier);
+    let starting = prepare::<S>(settings, sources, &host, &copier);
     let copy = async |_| match copier.get() {
         Some(copier) => match copier.run().await {},
         None => std::future::pending().await,
@@ -55,10 +56,10 @@ pub(crate) async fn run<S: Service>(
     result
 }
 
-/// Waits for Kafka and the schema registry, and starts the engine. With a `source_topic`, sets `copier`.
+/// Waits for Kafka and the schema registry, and starts the engine. With source topics, sets `copier`.
 async fn prepare<S: Service>(
     settings: S::Settings,
-    source_topic: Option<String>,
+    sources: Sources,
     host: &Host<ValueApp<S>>,
     copier: &OnceLock<TopicCopier>,
 ) -> anyhow::Result<(Instance, Arc<Cluster>)> {
@@ -76,10 +77,7 @@ async fn prepare<S: Service>(
     super::schemas::add_default_subjects(&registry, names, S::VALUE_SCHEMA);
     let (kafka, application) = (&host.settings.kafka, &host.settings.application);
     let commands = registry.encoder(&names.reports, schema::SET_VALUE).await;
-    let source = match source_topic {
-        Some(topic) => Some(FoundSource::wait_for(topic, host, &registry).await?),
-        None => None,
-    };
+    let source = FoundSources::wait_for(sources, host, &registry).await?;
     let encoder = values.clone();
     let check = signature_check(Arc::clone(&host.keys));
     let factory =
@@ -89,11 +87,8 @@ async fn prepare<S: Service>(
     let (instance, cluster) = started.await?;
     if let Some(source) = source {
         let cluster = Arc::clone(&cluster);
-        let meaning = ForService {
-            partitions: layout.partitions,
-            max_record_bytes: application.max_record_bytes,
-            takes_tombstones: S::RAW_RECORDS,
-        };
+        let max_bytes = application.max_record_bytes;
+        let meaning = ForService::factory::<S>(&source.sources, layout.partitions, max_bytes);
         copier.get_or_init(|| {
             source.into_copier(host, registry.clone(), cluster, meaning, dead_letters)
         });

@@ -1,4 +1,4 @@
-//! Waits for the topic that `--source-topic` names, and creates its [copier](crate::copier).
+//! Waits for the topics that `--source-topic` names, and creates their [copier](crate::copier).
 
 use std::sync::Arc;
 
@@ -12,36 +12,45 @@ use engine::runtime::task::source_position::SourcePosition;
 
 use super::host::Host;
 use crate::{
-    cluster::Cluster,
-    copier::{Meaning, TopicCopier, name_of_copier},
+    cluster::{Cluster, source::SourceSettings},
+    copier::{NewMeaning, TopicCopier, name_of_copier},
+    sources::{Source, Sources},
 };
 
-/// A source topic that exists, before the instance has started.
-pub(crate) struct FoundSource {
-    topic: String,
+/// Source topics that exist, before the instance has started.
+pub(crate) struct FoundSources {
+    pub(crate) sources: Arc<Sources>,
     positions: Encoder<SourcePosition>,
 }
 
-impl FoundSource {
-    /// Registers the schema of positions, and waits for the topic.
+impl FoundSources {
+    /// Registers the schema of positions, and waits for the topics. `None` if there are no source topics.
     pub(crate) async fn wait_for<A>(
-        topic: String,
+        sources: Sources,
         host: &Host<A>,
         registry: &Registry,
-    ) -> anyhow::Result<Self>
+    ) -> anyhow::Result<Option<Self>>
     where
         A: Send + Sync + 'static,
     {
+        if sources.all().is_empty() {
+            return Ok(None);
+        }
         let positions = registry
             .encoder(&host.names.reports, schema::SOURCE_POSITION)
             .await;
-        host.wait_for(format!("waiting for topic {topic}"));
         let client = host
             .settings
             .kafka
             .client(&name_of_copier(&host.application_id));
-        topics::wait_for_source(&client, &topic).await?;
-        Ok(Self { topic, positions })
+        for topic in sources.topics() {
+            host.wait_for(format!("waiting for topic {topic}"));
+            topics::wait_for_source(&client, &topic).await?;
+        }
+        Ok(Some(Self {
+            sources: Arc::new(sources),
+            positions,
+        }))
     }
 
     /// From now on, the health checks of `cluster` expect the copier to run.
@@ -50,18 +59,22 @@ impl FoundSource {
         host: &Host<A>,
         registry: Registry,
         cluster: Arc<Cluster>,
-        meaning: impl Meaning + 'static,
+        new_meaning: NewMeaning,
         dead_letters: Encoder<DeadLetter>,
     ) -> TopicCopier {
-        let limit = host.settings.application.open_transaction_limit;
-        cluster.source.start(&self.topic, limit, now_ms());
+        let settings = SourceSettings {
+            topics: self.sources.topics(),
+            identities: self.sources.all().iter().map(Source::identity).collect(),
+            open_transaction_limit: host.settings.application.open_transaction_limit,
+        };
+        cluster.source.start(settings, now_ms());
         TopicCopier {
             kafka: host.settings.kafka.clone(),
             registry,
             cluster,
-            meaning: Arc::new(meaning),
+            new_meaning,
             name: name_of_copier(&host.application_id),
-            from: self.topic,
+            from: self.sources.topics(),
             names: host.names.clone(),
             positions: self.positions,
             dead_letters,

@@ -8,3 +8,4 @@ mod input;
 mod log_answers;
 mod log_doubts;
 mod logs;
+mod samples;

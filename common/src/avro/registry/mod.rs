@@ -392,7 +392,7 @@ impl Registry {
                 self.missing.lock().is_final(id.into(), Instant::now())
             }
             Some(status) => self.is_refused_for_good(id.into(), status).await,
-            _ => error.error == NOT_AVRO,
+            _ => error.error.starts_with(NOT_AVRO),
         };
         if is_final {
             Err(RegistryError::Unknown { id, reason })
@@ -581,7 +581,7 @@ fn without_certificates(client: reqwest::ClientBuilder) -> reqwest::ClientBuilde
     client.tls_certs_only([]).redirect(policy)
 }
 
-/// The error message for a schema of another type, such as JSON Schema.
+/// The error message for a schema of another type begins with this.
 const NOT_AVRO: &str = "the schema is not an Avro schema";
 
 /// The body of a request that registers or finds a schema.
@@ -596,8 +596,14 @@ fn id_of(found: &RawRegisteredSchema) -> Result<u32, SRCError> {
 }
 
 fn text_of(found: RawRegisteredSchema) -> Result<String, SRCError> {
-    if found.schema_type.is_some_and(|name| name != "AVRO") {
-        return Err(SRCError::non_retryable_without_cause(NOT_AVRO));
+    if let Some(kind) = found.schema_type.filter(|kind| kind != "AVRO") {
+        let name = match kind.as_str() {
+            "PROTOBUF" => "Protobuf",
+            "JSON" => "JSON Schema",
+            other => other,
+        };
+        let why = format!("{NOT_AVRO}, but {name}");
+        return Err(SRCError::non_retryable_without_cause(&why));
     }
     found
         .schema

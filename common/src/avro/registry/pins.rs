@@ -140,7 +140,7 @@ impl Registry {
                 Schema::parse_with(id, &text, &referenced).ok(),
                 text.contains(RESTORED_ID),
             ),
-            Err(error) if error.error == NOT_AVRO => (None, false),
+            Err(error) if error.error.starts_with(NOT_AVRO) => (None, false),
             // A registry with access rules answers 403 for an unknown id.
             Err(error) if matches!(status(&error), Some(403 | 404)) && has_error_code(&error) => {
                 return Ok(Some(SchemaDrift::Missing));

@@ -10,6 +10,7 @@
 //! | who has voted, the previous verdict, or the time | [`Scenario::decide_case`] |
 //! | other fields of the reports, such as a region | [`Case::findings`] or [`Case::reports`], with [`Scenario::READS_REPORTS`] |
 //! | several findings of one agent | [`Scenario::finding`] |
+//! | records of a source topic that are not reports | [`Scenario::reports_in`] |
 //! | fields of your own in each state | [`Scenario::fields`] |
 //! | agents that report only trouble | [`Scenario::is_normal_without_votes`] |
 //! | objects that come and go | [`Scenario::forget_after_ms`] |
@@ -109,6 +110,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub mod address;
 mod case;
+mod foreign;
 pub(crate) mod judge;
 mod meaning;
 mod shared_flags;
@@ -123,6 +125,9 @@ pub use super::{
 pub use case::{Case, FreshVote, NamedVote, Previous};
 #[doc(inline)]
 pub use common::schema::{FieldValue, Fields, Severity, Verdict, VoteValue};
+pub use foreign::ForeignRecord;
+#[doc(hidden)]
+pub use foreign::Payload;
 use meaning::default_meaning;
 #[doc(hidden)]
 pub use shared_flags::SharedFlags;
@@ -180,6 +185,46 @@ pub trait Scenario: Sized + Send + Sync + 'static {
     #[must_use]
     fn canonical(object_id: &str) -> Cow<'_, str> {
         Cow::Borrowed(object_id)
+    }
+
+    /// Finds the reports in a record of a source topic that has no mapping: none, one or several. A record without reports is
+    /// skipped. With `None`, the default, the record is itself a report.
+    ///
+    /// ```
+    /// use engine::{scenario::ForeignRecord, serde::Deserialize};
+    ///
+    /// #[derive(Deserialize)]
+    /// #[serde(crate = "engine::serde")]
+    /// struct Eve<'r> {
+    ///     event_type: &'r str,
+    ///     src_ip: Option<&'r str>,
+    ///     dest_ip: Option<&'r str>,
+    /// }
+    ///
+    /// struct Finding {
+    ///     host: String,
+    ///     at_ms: i64,
+    /// }
+    ///
+    /// // The body of the method, for `type Report = Finding`.
+    /// fn reports_in(record: &ForeignRecord<'_>) -> Result<Option<Vec<Finding>>, String> {
+    ///     let eve: Eve = record.read()?;
+    ///     if eve.event_type != "alert" {
+    ///         return Ok(Some(Vec::new()));
+    ///     }
+    ///     let finding = |host: &str| Finding { host: host.to_owned(), at_ms: record.written_ms };
+    ///     Ok(Some(eve.src_ip.into_iter().chain(eve.dest_ip).map(finding).collect()))
+    /// }
+    ///
+    /// let alert = br#"{"event_type": "alert", "src_ip": "10.0.0.1", "dest_ip": "10.0.0.2", "proto": "TCP"}"#;
+    /// assert_eq!(reports_in(&ForeignRecord::new("ids", alert, 7))?.unwrap().len(), 2);
+    /// # Ok::<(), String>(())
+    /// ```
+    ///
+    /// # Errors
+    /// If the record cannot be read. It becomes a dead letter with the returned explanation.
+    fn reports_in(&self, _record: &ForeignRecord<'_>) -> Result<Option<Vec<Self::Report>>, String> {
+        Ok(None)
     }
 
     /// Checks a report before its vote counts. By default, every report is accepted.

@@ -3,7 +3,12 @@
 //! All lines are first read and sorted by time. So neither their order nor their files change the result, and the thresholds that
 //! their peaks suggest can be tried in the same run.
 
-use std::{collections::BTreeSet, num::NonZeroU32, ops::RangeInclusive, path::PathBuf};
+use std::{
+    collections::BTreeSet,
+    num::NonZeroU32,
+    ops::RangeInclusive,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Error, Result, anyhow, ensure};
 use common::schema::CheckFields;
@@ -11,7 +16,7 @@ use engine::scenario::Scenario;
 
 use super::ReplayFactory;
 use crate::{
-    hooks::{HookOptions, Hooks, PerSite, RequestRule, parse_proxy},
+    hooks::{HookOptions, Hooks, Mapping, PerSite, RequestRule, parse_proxy},
     incidents::rule_set::RuleSet,
 };
 
@@ -41,6 +46,7 @@ use levels::Levels;
 use lines::LineCounts;
 use player::Player;
 use reading::LogReader;
+pub(super) use reading::open;
 use thresholds::Thresholds;
 
 /// The site of the lines that name none, as in the usual access log.
@@ -52,8 +58,9 @@ pub(super) struct LogArgs {
     /// An access log or a firewall log, plain or gzipped; - for standard input. A folder means all files in it. The files of a
     /// site count together, unless you set --quorum, --votes-for or --weight
     #[arg(value_name = "LOG", conflicts_with_all = ["recording", "today", "picture", "warm_up"])]
-    files: Vec<PathBuf>,
-    /// A mapping file, or the name of a bundled mapping; default: the one that matches the log
+    pub(super) files: Vec<PathBuf>,
+    /// A mapping file, or the name of a bundled mapping; default: the one that matches the log. For a mapping without [events], LOG
+    /// has sample records, and the command shows the reports in each
     #[arg(long, env = "MAPPING", value_name = "FILE", value_delimiter = ',')]
     mapping: Vec<PathBuf>,
     /// As in the service: your sites, such as example.com,*.example.com; default: all
@@ -101,30 +108,39 @@ impl LogArgs {
         !self.files.is_empty()
     }
 
-    /// All mappings, and the name of the one to use. A service's settings can have several, so then the log decides.
-    fn mappings<S: Scenario>(&self) -> Result<(Hooks, Option<String>)> {
-        let is_file = |path: &&PathBuf| path.extension().is_some() || path.is_file();
-        let files = Vec::from_iter(self.mapping.iter().filter(is_file).cloned());
+    /// All mappings, with the settings that say how they read.
+    pub(super) fn hooks<S: Scenario>(&self) -> Result<Hooks> {
+        let files = Vec::from_iter(self.mapping.iter().filter(|path| is_file(path)).cloned());
         let sites = if self.sites.is_empty() {
             &["*".to_owned()][..]
         } else {
             &self.sites
         };
-        let all = Hooks::read::<S::Verdict>(&files, S::report_schema())
+        Ok(Hooks::read::<S::Verdict>(&files, S::report_schema())
             .and_then(|all| all.with_sites(sites))
             .map_err(|errors| anyhow!(errors.join("; ")))?
             .with_ignored_rules(&self.ignored_rules)
-            .with_proxies(&self.trusted_proxies);
+            .with_proxies(&self.trusted_proxies))
+    }
+
+    /// The mapping for the samples in the files: the only one of `--mapping`, unless it reads logs.
+    pub(super) fn mapping_of_samples<'h>(&self, hooks: &'h Hooks) -> Option<&'h Mapping> {
+        let [path] = &self.mapping[..] else {
+            return None;
+        };
+        let mapping = hooks.get(&name_of(path)).ok();
+        mapping.filter(|mapping| self.has_files() && !mapping.has_events())
+    }
+
+    /// All mappings, and the name of the one to use. A service's settings can have several, so then the log decides.
+    fn mappings<S: Scenario>(&self) -> Result<(Hooks, Option<String>)> {
+        let all = self.hooks::<S>()?;
         let mut names = Vec::new();
         for path in &self.mapping {
-            let name = path
-                .file_stem()
-                .unwrap_or_default()
-                .to_string_lossy()
-                .into_owned();
+            let name = name_of(path);
             let has_events = all.get(&name).map_err(Error::msg)?.has_events();
             ensure!(
-                has_events || is_file(&path),
+                has_events || is_file(path),
                 "the mapping {name} has no [events], so it reads no log"
             );
             names.extend(has_events.then_some(name));
@@ -165,6 +181,16 @@ impl LogArgs {
         ];
         notes.into_iter().flatten().map(str::to_owned).collect()
     }
+}
+
+/// Is this value of `--mapping` a file, and not the name of a bundled mapping?
+fn is_file(mapping: &Path) -> bool {
+    mapping.extension().is_some() || mapping.is_file()
+}
+
+fn name_of(mapping: &Path) -> String {
+    let name = mapping.file_stem().unwrap_or_default();
+    name.to_string_lossy().into_owned()
 }
 
 /// Reads the lines of this `time`, and replays them with the given thresholds and with the suggested ones.

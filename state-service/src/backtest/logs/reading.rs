@@ -174,7 +174,10 @@ fn cut_files(files: &LogFiles, to_threads: SyncSender<Job>) -> Result<Vec<String
     Ok(gaps)
 }
 
-fn open(path: &Path, progress: &ProgressBar) -> io::Result<impl Read + use<>> {
+pub(in crate::backtest) fn open(
+    path: &Path,
+    progress: &ProgressBar,
+) -> io::Result<impl Read + use<>> {
     let from: Box<dyn Read + Send> = match path.to_str() {
         Some("-") => Box::new(io::stdin()),
         _ => Box::new(File::open(path)?),

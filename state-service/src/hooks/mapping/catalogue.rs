@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::OnceLock,
+    sync::{Arc, OnceLock},
 };
 
 use super::{Mapping, file, terms::ScenarioTerms};
@@ -14,16 +14,17 @@ pub(crate) const SHIPPED: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/
 #[derive(Debug)]
 enum Entry {
     /// It is parsed when it is first used, because compiling all patterns would delay each start.
-    Shipped(&'static str, OnceLock<Mapping>),
-    Own(Mapping),
+    Shipped(&'static str, OnceLock<Arc<Mapping>>),
+    Own(Arc<Mapping>),
 }
 
 impl Entry {
-    fn mapping(&self, name: &str) -> &Mapping {
+    fn mapping(&self, name: &str) -> &Arc<Mapping> {
         match self {
-            Self::Shipped(text, parsed) => {
-                parsed.get_or_init(|| file::parse(name, text).expect("a test parses it"))
-            }
+            Self::Shipped(text, parsed) => parsed.get_or_init(|| {
+                let mapping = file::parse(name, text, Path::new(""));
+                Arc::new(mapping.expect("a test parses it"))
+            }),
             Self::Own(mapping) => mapping,
         }
     }
@@ -36,16 +37,20 @@ pub(crate) struct Catalogue {
 }
 
 impl Catalogue {
-    /// Adds the user's `files` to the shipped mappings. Returns one sentence for each file with a mistake.
-    pub(crate) fn read(files: &[PathBuf], terms: ScenarioTerms) -> Result<Self, Vec<String>> {
-        let mut all = Self {
+    pub(crate) fn of_shipped(terms: ScenarioTerms) -> Self {
+        Self {
             by_name: shipped(),
             terms,
-        };
+        }
+    }
+
+    /// Adds the user's `files` to the shipped mappings. Returns one sentence for each file with a mistake.
+    pub(crate) fn read(files: &[PathBuf], terms: ScenarioTerms) -> Result<Self, Vec<String>> {
+        let mut all = Self::of_shipped(terms);
         let mut errors = Vec::new();
         for path in files {
             match all.read_file(path) {
-                Ok(own) => _ = all.by_name.insert(own.name.clone(), Entry::Own(own)),
+                Ok(own) => _ = all.by_name.insert(own.name.clone(), Entry::Own(own.into())),
                 Err(why) => errors.push(format!("mapping: {}: {why}", path.display())),
             }
         }
@@ -53,21 +58,22 @@ impl Catalogue {
     }
 
     /// A mapping has the name of its file.
-    fn read_file(&self, path: &Path) -> Result<Mapping, String> {
+    pub(crate) fn read_file(&self, path: &Path) -> Result<Mapping, String> {
         let text = common::process::text::read(path).map_err(|error| error.to_string())?;
         let name = path.file_stem().unwrap_or_default();
-        self.parse(&name.to_string_lossy(), &text)
+        let folder = path.parent().unwrap_or(path);
+        self.parse(&name.to_string_lossy(), &text, folder)
     }
 
-    /// Reads a user's mapping, which must fit the scenario.
-    pub(crate) fn parse(&self, name: &str, text: &str) -> Result<Mapping, String> {
-        let mapping = file::parse(name, text)?;
+    /// Reads a user's mapping, which must fit the scenario. A file that it names is relative to `folder`.
+    pub(crate) fn parse(&self, name: &str, text: &str, folder: &Path) -> Result<Mapping, String> {
+        let mapping = file::parse(name, text, folder)?;
         self.terms.check(&mapping)?;
         Ok(mapping)
     }
 
     /// The mapping with this name. The error lists the names.
-    pub(crate) fn get(&self, name: &str) -> Result<&Mapping, String> {
+    pub(crate) fn get(&self, name: &str) -> Result<&Arc<Mapping>, String> {
         let entry = self.by_name.get(name).ok_or_else(|| {
             let names: Vec<&str> = self.by_name.keys().map(String::as_str).collect();
             format!(
@@ -80,13 +86,15 @@ impl Catalogue {
 
     /// In the order of their names.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Mapping> {
-        self.by_name.iter().map(|(name, entry)| entry.mapping(name))
+        self.by_name
+            .iter()
+            .map(|(name, entry)| &**entry.mapping(name))
     }
 
     pub(crate) fn own(&self) -> impl Iterator<Item = &Mapping> {
         self.by_name.values().filter_map(|entry| match entry {
             Entry::Shipped(..) => None,
-            Entry::Own(mapping) => Some(mapping),
+            Entry::Own(mapping) => Some(&**mapping),
         })
     }
 }

@@ -1,14 +1,17 @@
 //! Parses the file of a mapping, and refuses keys that contradict each other.
 
-use std::{collections::BTreeMap, mem::take};
+use std::{collections::BTreeMap, mem::take, path::Path};
 
 use common::{process::config::parse_toml, schema::CheckFields};
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::{
     AlertRule, EventRule, FieldRule, ItemFormat, ItemShape, Kind, Mapping, ServerMessages,
-    SkipRule, SlotRule, VerdictRule, line::LinePatterns, selectors::Selectors,
+    SkipRule, SlotRule, VerdictRule, expression::fingerprint, line::LinePatterns,
+    selectors::Selectors, tables::Tables,
 };
+use crate::hooks::split::paths::ReadPaths;
 
 /// The keys as they are written.
 #[derive(Default, Deserialize)]
@@ -43,20 +46,23 @@ struct MappingFile {
     expires: Selectors,
     fields: BTreeMap<String, Selectors>,
     optional_fields: BTreeMap<String, Selectors>,
+    tables: Value,
 }
 
-pub(super) fn parse(name: &str, text: &str) -> Result<Mapping, String> {
+/// A file that the mapping names is relative to `folder`.
+pub(super) fn parse(name: &str, text: &str, folder: &Path) -> Result<Mapping, String> {
     let mut file: MappingFile = parse_toml(text)?;
     file.check_rivals()?;
+    let tables = Tables::read(file.tables.take(), folder)?;
+    file.check_variables(&tables)?;
     Ok(Mapping {
         name: name.to_owned(),
+        fingerprint: fingerprint(&[text, &tables.file_text].concat()),
+        tables,
+        paths: file.read_paths(),
         kind: file.take_kind()?,
         format: ItemFormat {
-            shape: match (file.line, file.items) {
-                (Some(patterns), _) => ItemShape::Line(patterns),
-                (None, Some(places)) => ItemShape::List(places),
-                (None, None) => ItemShape::Json,
-            },
+            shape: shape_of(file.line, file.items),
             require: file.require,
             truncated: file.truncated,
             messages: file.messages,
@@ -73,18 +79,79 @@ pub(super) fn parse(name: &str, text: &str) -> Result<Mapping, String> {
             server: file.server,
             check: file.check,
         },
-        verdict: match file.verdict {
-            Some(places) => VerdictRule::Table {
-                places,
-                words: file.verdicts,
-            },
-            None => VerdictRule::AlarmUntil(file.alarm_until),
-        },
+        verdict: verdict_rule(file.verdict, file.verdicts, file.alarm_until),
         fields: field_rules(file.optional_fields, file.fields),
     })
 }
 
 impl MappingFile {
+    /// The keys that are read before the object is known.
+    fn selectors_before_object(&self) -> impl Iterator<Item = &Selectors> {
+        let keys = [
+            &self.truncated,
+            &self.require,
+            &self.messages.json,
+            &self.skip_if,
+            &self.skip_if_null,
+            &self.unclear,
+            &self.object,
+            &self.host,
+            &self.agent,
+            &self.server,
+        ];
+        self.items.iter().chain(keys)
+    }
+
+    /// All keys with pointers or expressions. A value that none of them reads is not parsed.
+    fn selectors(&self) -> impl Iterator<Item = &Selectors> {
+        let keys = [
+            &self.check,
+            &self.began,
+            &self.last_seen,
+            &self.ended,
+            &self.valid_for,
+            &self.valid_from,
+            &self.alarm_until,
+            &self.expires,
+        ];
+        self.selectors_before_object()
+            .chain(keys)
+            .chain(&self.time)
+            .chain(&self.verdict)
+            .chain(self.events.iter().flat_map(EventRule::selectors))
+            .chain(self.fields.values())
+            .chain(self.optional_fields.values())
+    }
+
+    /// With `items` or `line`, the paths do not begin at the JSON value that is parsed.
+    fn read_paths(&self) -> ReadPaths {
+        if self.items.is_some() || self.line.is_some() {
+            return ReadPaths::All;
+        }
+        let mut paths = ReadPaths::NONE;
+        for path in self.selectors().flat_map(|key| key.paths_in("item")) {
+            paths.add(path);
+        }
+        paths
+    }
+
+    /// A variable without a value would not fail, but let each record be skipped.
+    fn check_variables(&self, tables: &Tables) -> Result<(), String> {
+        let mut early = self.selectors_before_object();
+        if let Some(key) = early.find(|key| key.paths_in("object").next().is_some()) {
+            return Err(format!(
+                "{key}: the variable object is not known yet here; use it in [fields], check or verdict"
+            ));
+        }
+        let used = self.selectors().flat_map(|key| key.paths_in("tables"));
+        match used.filter_map(<[_]>::first).find(|name| !tables.has(name)) {
+            Some(name) => Err(format!(
+                "there is no table {name}: add it to the key tables"
+            )),
+            None => Ok(()),
+        }
+    }
+
     fn check_rivals(&self) -> Result<(), &'static str> {
         let rivals_expires =
             self.verdict.is_some() || !self.alarm_until.is_empty() || !self.valid_for.is_empty();
@@ -151,6 +218,25 @@ impl MappingFile {
         } else {
             Ok(())
         }
+    }
+}
+
+fn shape_of(line: Option<LinePatterns>, items: Option<Selectors>) -> ItemShape {
+    match (line, items) {
+        (Some(patterns), _) => ItemShape::Line(patterns),
+        (None, Some(places)) => ItemShape::List(places),
+        (None, None) => ItemShape::Json,
+    }
+}
+
+fn verdict_rule(
+    verdict: Option<Selectors>,
+    words: BTreeMap<String, String>,
+    alarm_until: Selectors,
+) -> VerdictRule {
+    match verdict {
+        Some(places) => VerdictRule::Table { places, words },
+        None => VerdictRule::AlarmUntil(alarm_until),
     }
 }
 

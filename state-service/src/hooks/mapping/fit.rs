@@ -12,15 +12,15 @@ use crate::objects::fields::Fields;
 impl Catalogue {
     /// One sentence for each of the user's mappings whose reports cannot be read as `R`.
     pub(crate) fn unreadable<R: DeserializeOwned>(&self) -> Vec<String> {
-        let mut mistakes = Vec::new();
-        for mapping in self.own() {
-            let name = &mapping.name;
-            let mut verdicts = self.verdicts_of(mapping).into_iter();
-            if let Some(why) = verdicts.find_map(|verdict| self.mistake::<R>(mapping, verdict)) {
-                mistakes.push(format!("mapping {name}: {why}"));
-            }
-        }
-        mistakes
+        let own = self.own();
+        own.filter_map(|mapping| self.why_unreadable::<R>(mapping))
+            .collect()
+    }
+
+    pub(crate) fn why_unreadable<R: DeserializeOwned>(&self, mapping: &Mapping) -> Option<String> {
+        let mut verdicts = self.verdicts_of(mapping).into_iter();
+        let why = verdicts.find_map(|verdict| self.mistake::<R>(mapping, verdict))?;
+        Some(format!("mapping {}: {why}", mapping.name))
     }
 
     /// The verdicts in the reports of a mapping. Without the table `[verdicts]`, each item is an alarm.

@@ -8,15 +8,19 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 use self::{
     line::{LinePatterns, Patterns},
     selectors::Selectors,
+    tables::Tables,
 };
+use super::split::paths::ReadPaths;
 
 pub(super) mod catalogue;
+pub(super) mod expression;
 mod file;
 mod filters;
 mod fit;
 mod line;
 mod providers;
 pub(super) mod selectors;
+mod tables;
 pub(super) mod terms;
 
 #[derive(Debug)]
@@ -29,12 +33,25 @@ pub(crate) struct Mapping {
     /// The optional ones come first, so that the others replace them.
     pub(super) fields: Vec<FieldRule>,
     pub(super) kind: Kind,
+    tables: Tables,
+    /// What its pointers and expressions read of a JSON value.
+    pub(super) paths: ReadPaths,
+    /// Changes with the text of its file, and with that of its tables.
+    pub(crate) fingerprint: String,
 }
 
 impl Mapping {
     /// Is each element of an array in the body one item? If not, `items` says where the items are.
     pub(crate) fn splits_arrays(&self) -> bool {
         !matches!(self.format.shape, ItemShape::List(_))
+    }
+
+    pub(crate) fn reads_json(&self) -> bool {
+        !matches!(self.format.shape, ItemShape::Line(_))
+    }
+
+    pub(crate) fn names_agent(&self) -> bool {
+        !self.slot.agent.is_empty()
     }
 
     pub(crate) fn has_events(&self) -> bool {
@@ -164,6 +181,24 @@ pub(super) struct EventRule {
 }
 
 impl EventRule {
+    fn selectors(&self) -> impl Iterator<Item = &Selectors> {
+        let Self {
+            time,
+            threshold: _,
+            within_ms: _,
+            interval_ms: _,
+            status,
+            attack_if,
+            distinct,
+            forwarded,
+            id,
+            path,
+            rule,
+        } = self;
+        let optional = [status, attack_if, distinct, forwarded];
+        optional.into_iter().flatten().chain([time, id, path, rule])
+    }
+
     /// Does the log have ordinary requests, too, which the mapping does not skip?
     pub(super) fn has_ordinary_requests(&self) -> bool {
         self.attack_if.is_some() || self.status.is_some()

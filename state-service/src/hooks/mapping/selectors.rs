@@ -1,52 +1,21 @@
 //! Finds a value in a tool's JSON, by a JSON pointer or by an expression of minijinja.
 
-use std::{
-    borrow::Cow,
-    cell::OnceCell,
-    fmt,
-    sync::{Arc, LazyLock},
-};
+use std::{borrow::Cow, cell::OnceCell, fmt, sync::Arc};
 
+use itertools::Itertools as _;
 use minijinja::{
-    Environment, Expression, UndefinedBehavior,
+    Expression,
     value::{Object, Serde},
 };
 use serde::Deserialize;
 use serde_json::Value;
-use xxhash_rust::xxh3::xxh3_64;
 
-use super::{filters, providers};
+use super::{
+    Mapping,
+    expression::{VARIABLES, compile, used_paths},
+    tables::Tables,
+};
 use crate::{hooks::split::document::NodeRef, objects::times};
-
-/// The only names that an expression may use. Without `range` and other functions, an expression has no way to loop
-/// over anything but the item and its own literals.
-const VARIABLES: [&str; 2] = ["item", "scenario"];
-
-static LANGUAGE: LazyLock<Environment<'static>> = LazyLock::new(|| {
-    let mut language = Environment::new();
-    // Like a pointer, `item.a.b` has no value if `a` is missing.
-    language.set_undefined_behavior(UndefinedBehavior::Chainable);
-    language.set_debug(false);
-    language.add_filter("fingerprint", |value: minijinja::Value| {
-        let mut json = serde_json::to_value(value).unwrap_or_default();
-        json.sort_all_objects();
-        fingerprint(&json.to_string())
-    });
-    language.add_filter("lookup", filters::lookup);
-    language.add_filter("forwarded_for", filters::forwarded_for);
-    language.add_filter("parsed_apache_client", filters::parsed_apache_client);
-    language.add_filter("attack_rule", filters::attack_rule);
-    language.add_filter("names_rule", filters::names_rule);
-    language.add_filter("aws_rule", providers::aws_rule);
-    language.add_filter("cloudflare_rule", providers::cloudflare_rule);
-    language.add_filter("cloudflare_doubt", providers::cloudflare_doubt);
-    language
-});
-
-/// 16 hexadecimal digits. They are stored in the ids of checks, so they must be the same in all releases.
-pub(crate) fn fingerprint(text: &str) -> String {
-    format!("{:016x}", xxh3_64(text.as_bytes()))
-}
 
 /// What selectors need to know besides an item.
 #[derive(Debug, Clone, Copy)]
@@ -61,23 +30,41 @@ pub(crate) struct ItemContext<'c> {
 pub(crate) struct BodyItem<'v> {
     pub(crate) json: NodeRef<'v>,
     context: ItemContext<'v>,
+    tables: &'v Tables,
+    /// The object that is being read, once it is known.
+    object: Option<&'v str>,
     /// Made when the first expression runs.
     variables: OnceCell<minijinja::Value>,
 }
 
 impl<'v> BodyItem<'v> {
-    pub(crate) fn new(json: NodeRef<'v>, context: ItemContext<'v>) -> Self {
+    pub(crate) fn new(json: NodeRef<'v>, mapping: &'v Mapping, context: ItemContext<'v>) -> Self {
         Self {
             json,
             context,
+            tables: &mapping.tables,
+            object: None,
             variables: OnceCell::new(),
+        }
+    }
+
+    /// The same item, in whose expressions the variable `object` has this value.
+    pub(crate) fn about(&self, object: &'v str) -> Self {
+        Self {
+            object: Some(object),
+            variables: OnceCell::new(),
+            ..*self
         }
     }
 
     fn variables(&self) -> minijinja::Value {
         let variables = self.variables.get_or_init(|| {
-            let values = [self.json.to_variable(), self.context.scenario.into()];
-            minijinja::Value::from_object(Variables(values))
+            minijinja::Value::from_object(Variables([
+                self.json.to_variable(),
+                self.context.scenario.into(),
+                self.tables.variable.clone(),
+                self.object.map(Into::into).unwrap_or_default(),
+            ]))
         });
         variables.clone()
     }
@@ -85,7 +72,7 @@ impl<'v> BodyItem<'v> {
 
 /// The values of [`VARIABLES`].
 #[derive(Debug)]
-struct Variables([minijinja::Value; 2]);
+struct Variables([minijinja::Value; VARIABLES.len()]);
 
 impl Object for Variables {
     fn get_value(self: &Arc<Self>, name: &minijinja::Value) -> Option<minijinja::Value> {
@@ -149,6 +136,22 @@ impl<'v> Found<'v> {
             other => other.into_json().to_string().into(),
         }
     }
+
+    /// The different elements of a list that are set. Any other value is a list of one.
+    fn into_texts(self) -> Vec<Cow<'v, str>> {
+        if let Self::Text(text) = self {
+            return vec![text.into()];
+        }
+        let elements = match self.into_json() {
+            Value::Array(elements) => elements,
+            other => vec![other],
+        };
+        let set = elements
+            .into_iter()
+            .map(Self::Computed)
+            .filter(Self::is_set);
+        set.map(Self::into_text).unique().collect()
+    }
 }
 
 #[derive(Debug)]
@@ -160,50 +163,50 @@ enum Way {
     Constant(String),
 }
 
-impl Way {
-    fn of_pointer(written: &str) -> Self {
-        let parts = written.split('/').skip(1);
-        Self::Pointer(
-            parts
-                .map(|part| part.replace("~1", "/").replace("~0", "~"))
-                .collect(),
-        )
-    }
-
-    fn of_expression(expression: Expression<'static, 'static>) -> Self {
-        let is_constant = expression.undeclared_variables(false).is_empty();
-        let value = is_constant.then(|| expression.eval(()).ok()).flatten();
-        match value.as_ref().and_then(minijinja::Value::as_str) {
-            Some(text) => Self::Constant(text.to_owned()),
-            None => Self::Expression(expression),
-        }
-    }
-}
-
 #[derive(Debug)]
 struct Selector {
     written: String,
     way: Way,
+    /// What it reads, as in [`used_paths`].
+    paths: Vec<Vec<String>>,
 }
 
 impl Selector {
     fn parse(written: &Value) -> Result<Self, String> {
         let written = written.as_str().unwrap_or_default();
         let source = written.trim().strip_prefix("{{");
-        let way = match source.and_then(|source| source.strip_suffix("}}")) {
-            Some(source) => Way::of_expression(compile(source)?),
-            None if written.starts_with('/') => Way::of_pointer(written),
-            None => {
-                return Err(
-                    "write a JSON pointer such as /labels/instance, an expression such as \
-                            {{ item.labels.instance }}, or a list of them"
-                        .to_owned(),
-                );
-            }
-        };
+        match source.and_then(|source| source.strip_suffix("}}")) {
+            Some(source) => Self::of_expression(written, source),
+            None if written.starts_with('/') => Ok(Self::of_pointer(written)),
+            None => Err(
+                "write a JSON pointer such as /labels/instance, an expression such as \
+                 {{ item.labels.instance }}, or a list of them"
+                    .to_owned(),
+            ),
+        }
+    }
+
+    fn of_pointer(written: &str) -> Self {
+        let parts = written.split('/').skip(1);
+        let parts = Vec::from_iter(parts.map(|part| part.replace("~1", "/").replace("~0", "~")));
+        Self {
+            written: written.to_owned(),
+            paths: vec![[&["item".to_owned()], &parts[..]].concat()],
+            way: Way::Pointer(parts),
+        }
+    }
+
+    fn of_expression(written: &str, source: &str) -> Result<Self, String> {
+        let expression = compile(source)?;
+        let paths = used_paths(source);
+        let constant = paths.is_empty().then(|| expression.eval(()).ok()).flatten();
         Ok(Self {
             written: written.to_owned(),
-            way,
+            way: match constant.as_ref().and_then(minijinja::Value::as_str) {
+                Some(text) => Way::Constant(text.to_owned()),
+                None => Way::Expression(expression),
+            },
+            paths,
         })
     }
 
@@ -237,52 +240,6 @@ impl fmt::Display for Selector {
     }
 }
 
-/// Compiles an expression, and checks its names. minijinja would notice a wrong name only when an alert needs it.
-fn compile(source: &str) -> Result<Expression<'static, 'static>, String> {
-    let expression = LANGUAGE.compile_expression_owned(source.to_owned());
-    let expression = expression.map_err(|error| error.to_string())?;
-    let mut variables = expression.undeclared_variables(false).into_iter();
-    if let Some(name) = variables.find(|name| !VARIABLES.contains(&name.as_str())) {
-        return Err(format!("unknown variable {name}: write item.{name}"));
-    }
-    let code = without_literals(source).replace('|', " | ");
-    let words = code.split(|c: char| !c.is_alphanumeric() && !"_|.".contains(c));
-    let words: Vec<&str> = words.filter(|word| !["", "not"].contains(word)).collect();
-    for pair in words.windows(2) {
-        let (kind, name) = match pair[0] {
-            "|" => ("filter", pair[1]),
-            "is" => ("test", pair[1]),
-            _ => continue,
-        };
-        let exists = LANGUAGE.compile_expression_owned(format!("'{name}' is {kind}"));
-        let exists = exists.and_then(|exists| exists.eval(()));
-        if !exists.is_ok_and(|exists| exists.is_true()) {
-            return Err(format!("unknown {kind} {name}"));
-        }
-    }
-    Ok(expression)
-}
-
-/// Removes the content of string literals.
-fn without_literals(source: &str) -> String {
-    let mut code = String::new();
-    let mut quote = None;
-    let mut chars = source.chars();
-    while let Some(c) = chars.next() {
-        match (quote, c) {
-            (None, '"' | '\'') => quote = Some(c),
-            (None, _) => code.push(c),
-            (Some(_), '\\') => _ = chars.next(),
-            (Some(open), _) if open == c => {
-                quote = None;
-                code.push(' ');
-            }
-            (Some(_), _) => {}
-        }
-    }
-    code
-}
-
 /// Pointers and expressions. The first one that finds a value counts. All methods fail if an expression fails.
 #[derive(Debug, Default, Deserialize)]
 #[serde(try_from = "Value")]
@@ -300,6 +257,13 @@ impl TryFrom<Value> for Selectors {
 impl Selectors {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// For each use of this variable, the attributes that follow it.
+    pub(super) fn paths_in(&self, variable: &str) -> impl Iterator<Item = &[String]> {
+        let all = self.0.iter().flat_map(|selector| &selector.paths);
+        all.filter(move |path| path[0] == variable)
+            .map(|path| &path[1..])
     }
 
     /// The first value that `wanted` accepts.
@@ -338,6 +302,23 @@ impl Selectors {
 
     pub(crate) fn text<'v>(&'v self, item: &BodyItem<'v>) -> Result<Option<Cow<'v, str>>, String> {
         Ok(self.first(item, Found::is_set)?.map(Found::into_text))
+    }
+
+    /// Like [`Self::text`], but a list has several texts. The result is empty if the only values are lists without texts, and `None`
+    /// if there is no value at all.
+    pub(crate) fn texts<'v>(
+        &'v self,
+        item: &BodyItem<'v>,
+    ) -> Result<Option<Vec<Cow<'v, str>>>, String> {
+        let mut texts: Option<Vec<_>> = None;
+        for place in &self.0 {
+            if let Some(value) = place.value(item)?.filter(Found::is_set)
+                && !texts.insert(value.into_texts()).is_empty()
+            {
+                break;
+            }
+        }
+        Ok(texts)
     }
 
     /// The time at these places, in ms since 1970.

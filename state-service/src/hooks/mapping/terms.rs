@@ -36,6 +36,8 @@ pub(crate) struct ScenarioTerms {
     pub(crate) types: HashMap<String, String>,
     /// The fields of a report that get the rule of an event.
     pub(crate) rule_fields: Vec<&'static str>,
+    /// A service that does not vote has no schema of reports.
+    takes_any_field: bool,
 }
 
 impl ScenarioTerms {
@@ -48,6 +50,22 @@ impl ScenarioTerms {
         Self::new(verdicts.collect(), schema)
     }
 
+    /// The terms of a service that does not vote. It gets each field as the mapping finds it.
+    pub(crate) fn of_service() -> Self {
+        let verdict = |name, severity| RankedVerdict {
+            name,
+            rank: (severity, false),
+        };
+        let verdicts = vec![
+            verdict("NORMAL", Severity::Normal),
+            verdict("ALARM", Severity::Critical),
+        ];
+        Self {
+            takes_any_field: true,
+            ..Self::new(verdicts, "")
+        }
+    }
+
     fn new(verdicts: Vec<RankedVerdict>, schema: &str) -> Self {
         let schema: Value = serde_json::from_str(schema).unwrap_or_default();
         let fields = schema["fields"].as_array().into_iter().flatten();
@@ -58,7 +76,14 @@ impl ScenarioTerms {
             verdicts,
             types,
             rule_fields,
+            takes_any_field: false,
         }
+    }
+
+    /// The type of a field, as in [`Self::types`]; `None` if reports do not have the field.
+    pub(crate) fn type_of(&self, field: &str) -> Option<&str> {
+        let known = self.types.get(field).map(String::as_str);
+        known.or(self.takes_any_field.then_some("any"))
     }
 
     /// The verdict for a word of a mapping. `normal` is the first normal verdict, and `alarm` the first of the most serious ones.
@@ -82,7 +107,7 @@ impl ScenarioTerms {
             words.values().try_for_each(|word| self.check_word(word))?;
         }
         let mut required = mapping.fields.iter().filter(|field| !field.is_optional);
-        match required.find(|field| !self.types.contains_key(&field.name)) {
+        match required.find(|field| self.type_of(&field.name).is_none()) {
             Some(field) => Err(format!(
                 "the reports of this scenario have no field {}: remove it, or move it to [optional_fields]",
                 field.name

@@ -18,7 +18,7 @@ const PRIVATE: &str =
 const ALL_PROXIES: &str = "proxies";
 
 /// Addresses in ascending order. The ranges do not overlap.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Networks(Vec<RangeInclusive<IpAddr>>);
 
 impl Networks {
@@ -37,7 +37,7 @@ impl Networks {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Proxies {
     all: Networks,
     cloudflare: Networks,

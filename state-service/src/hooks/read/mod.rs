@@ -12,7 +12,7 @@ use self::{
     warning::WarningCause,
 };
 use super::mapping::{
-    Kind, Mapping, VerdictRule,
+    Kind, Mapping, SkipRule, VerdictRule,
     selectors::{BodyItem, Selectors},
     terms::{RankedVerdict, ScenarioTerms},
 };
@@ -33,7 +33,41 @@ mod texts;
 pub(super) mod vote;
 pub(super) mod warning;
 
-/// One item, with all that is needed to read it.
+/// An object that an item names in the key `object`. The error counts only if the item is a vote.
+pub(super) type NamedObject<'i> = Result<Option<Cow<'i, str>>, String>;
+
+/// The objects of an item, each of which gets a [`Reading`]. Fails if the mapping skips the item.
+pub(super) fn objects_of<'i>(
+    mapping: &'i Mapping,
+    item: &BodyItem<'i>,
+    request: &HookRequest<'_>,
+) -> Result<Vec<NamedObject<'i>>, NoVote> {
+    check_not_skipped(&mapping.skip, item)?;
+    let mut objects = match mapping.slot.object.texts(item) {
+        Ok(Some(names)) => Vec::from_iter(names.into_iter().map(|name| Ok(Some(name)))),
+        Ok(None) => vec![Ok(None)],
+        Err(why) => vec![Err(why)],
+    };
+    if request.given.object.is_some() {
+        objects.truncate(1);
+    }
+    match objects.is_empty() {
+        true => Err(NoVote::Harmless),
+        false => Ok(objects),
+    }
+}
+
+fn check_not_skipped(rule: &SkipRule, item: &BodyItem<'_>) -> Result<(), NoVote> {
+    if !rule.if_null.has_null(item)? && !rule.if_true.holds(item)? {
+        return Ok(());
+    }
+    Err(match rule.unclear.text(item)? {
+        Some(why) => NoVote::Unclear(shortened(&why, MAX_TEXT_BYTES).to_owned()),
+        None => NoVote::Harmless,
+    })
+}
+
+/// One object of an item, with all that is needed to read it.
 pub(super) struct Reading<'r> {
     pub(super) terms: &'r ScenarioTerms,
     pub(super) settings: &'r LogSettings,
@@ -43,30 +77,26 @@ pub(super) struct Reading<'r> {
     pub(super) request: &'r HookRequest<'r>,
     pub(super) mapping: &'r Mapping,
     pub(super) item: &'r BodyItem<'r>,
+    pub(super) object: &'r NamedObject<'r>,
     /// The error counts only if the item is a vote.
     pub(super) agent: &'r Result<String, String>,
     pub(super) warn: &'r mut dyn FnMut(WarningCause),
 }
 
 impl Reading<'_> {
-    pub(super) fn vote(mut self) -> Result<Vote, NoVote> {
-        self.skip()?;
+    pub(super) fn vote(self) -> Result<Vote, NoVote> {
+        let given = self.request.given.object.as_deref();
+        let named = self.object.as_ref().ok().and_then(Option::as_deref);
+        let about = given.or(named).map(|object| self.item.about(object));
+        let mut reading = Reading {
+            item: about.as_ref().unwrap_or(self.item),
+            warn: &mut *self.warn,
+            ..self
+        };
         match &self.mapping.kind {
-            Kind::Alerts(rule) => alerts::read(&mut self, rule),
-            Kind::Events(rule) => events::read(&mut self, rule),
+            Kind::Alerts(rule) => alerts::read(&mut reading, rule),
+            Kind::Events(rule) => events::read(&mut reading, rule),
         }
-    }
-
-    /// Fails if the mapping skips this item.
-    fn skip(&self) -> Result<(), NoVote> {
-        let rule = &self.mapping.skip;
-        if !rule.if_null.has_null(self.item)? && !rule.if_true.holds(self.item)? {
-            return Ok(());
-        }
-        Err(match rule.unclear.text(self.item)? {
-            Some(why) => NoVote::Unclear(shortened(&why, MAX_TEXT_BYTES).to_owned()),
-            None => NoVote::Harmless,
-        })
     }
 
     /// Fails if the item's word is `skip`, or if the scenario has no such verdict.
@@ -118,7 +148,7 @@ impl Reading<'_> {
     fn more_fields(&mut self) -> Fields<'static> {
         let mut fields = Fields::default();
         for rule in &self.mapping.fields {
-            let Some(kind) = self.terms.types.get(&rule.name) else {
+            let Some(kind) = self.terms.type_of(&rule.name) else {
                 continue;
             };
             let found = rule.places.find(self.item);

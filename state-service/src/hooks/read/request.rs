@@ -35,6 +35,9 @@ pub(crate) struct HookOptions {
     /// The object of items that name none. Only a backtest has one.
     #[serde(skip)]
     pub(crate) unnamed_object: Option<String>,
+    /// Is the body a record of a source topic? It then has neither a URL nor a login.
+    #[serde(skip)]
+    pub(crate) is_of_topic: bool,
 }
 
 fn interval_ms<'de, D: Deserializer<'de>>(from: D) -> Result<Option<i64>, D::Error> {
@@ -99,7 +102,7 @@ impl<'r> HookRequest<'r> {
 }
 
 /// The flags that say how logs are read.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct LogSettings {
     /// `--sites`
     pub(crate) sites: Option<ObjectPatterns>,

@@ -34,6 +34,7 @@ pub(crate) fn agent_of(
         (_, Ok(Some(agent)), Some(login)) if login.may_report_as(agent) => Ok(agent.clone()),
         (.., Some(login)) => Ok(login.name.clone()),
         (_, Err(why), _) => Err(why.clone()),
+        _ if request.given.is_of_topic => Err(format!("no agent at {}", mapping.slot.agent)),
         _ if mapping.slot.agent.is_empty() => {
             Err("no agent: log in, or add ?agent=NAME to the URL".to_owned())
         }

@@ -20,15 +20,14 @@ pub(super) fn of_alert(reading: &Reading<'_>) -> Result<String, NoVote> {
     if let Some(given) = &reading.request.given.object {
         return Ok(given.clone());
     }
-    match reading.mapping.slot.object.text(reading.item)? {
+    match reading.object.clone()? {
         Some(object) => Ok(object.into_owned()),
         None => by_host(reading),
     }
 }
 
 pub(super) fn of_event(reading: &Reading<'_>) -> Result<String, NoVote> {
-    let named = reading.mapping.slot.object.text(reading.item);
-    match (&reading.request.given.object, named) {
+    match (&reading.request.given.object, reading.object.clone()) {
         // Requests to the default server do not count for the given object either.
         (_, Ok(Some(site))) if site == NO_SITE => Err(other_site(NO_SITE)),
         (Some(given), _) => Ok(given.clone()),
@@ -86,7 +85,8 @@ fn other_site(site: &str) -> NoVote {
 
 fn no_object(reading: &Reading<'_>) -> String {
     let mapping = reading.mapping;
-    if mapping.format.require.is_empty() && mapping.slot.host.is_empty() {
+    let is_log = !mapping.format.require.is_empty() && !reading.request.given.is_of_topic;
+    if !is_log && mapping.slot.host.is_empty() {
         format!("no object at {}", mapping.slot.object)
     } else {
         "the log names no site: let it have the host, or name the site by ?object= in the URL, or by --object in a backtest".to_owned()

@@ -32,7 +32,7 @@ impl Candidate<'_> {
             }
             _ => return None,
         };
-        let item = BodyItem::new(value, context);
+        let item = BodyItem::new(value, mapping, context);
         let is_complete = mapping.format.require.missing(&item).is_none();
         is_complete.then(|| read(&item))
     }
@@ -44,7 +44,9 @@ impl Candidate<'_> {
     pub(super) fn is_message_of(self, mapping: &Mapping, context: ItemContext<'_>) -> bool {
         let messages = &mapping.format.messages;
         match self {
-            Self::Json(value) => messages.json.holds(&BodyItem::new(value, context)) == Ok(true),
+            Self::Json(value) => {
+                messages.json.holds(&BodyItem::new(value, mapping, context)) == Ok(true)
+            }
             Self::Text(line) => messages.line.matches(line),
         }
     }

@@ -11,6 +11,7 @@ use super::{
     },
     split::{
         document::{Node, NodeRef},
+        paths::ReadPaths,
         values::BatchValues,
     },
     unwrap::{self, Content, firehose, prefixes},
@@ -71,6 +72,8 @@ struct Unpacker<'m, 'f> {
     /// The chosen mapping, or else the one that has understood the last item.
     mapping: Option<&'m Mapping>,
     is_chosen: bool,
+    /// Has a value not been an item by itself? The following ones are then parsed whole, instead of twice.
+    needs_whole_values: bool,
     position: usize,
     decoded_bytes: usize,
     on_unpacked: OnUnpacked<'m, 'f>,
@@ -89,6 +92,7 @@ pub(crate) fn unpack<'m>(
         context,
         mapping: chosen,
         is_chosen: chosen.is_some(),
+        needs_whole_values: false,
         position: 0,
         decoded_bytes: 0,
         on_unpacked,
@@ -102,8 +106,10 @@ impl<'m> Unpacker<'m, '_> {
         let mut values = BatchValues::new(text.as_bytes(), splits_arrays);
         let mut parsed = None;
         while let Some(place) = values.next_by(|start| {
-            let (node, length) = Node::parse_first(&text[start..])?;
-            parsed = Some(node);
+            let reader = self.partial_reader(depth);
+            let paths = reader.map_or(&ReadPaths::All, |mapping| &mapping.paths);
+            let (node, length) = Node::parse_first(&text[start..], paths)?;
+            parsed = Some((node, reader));
             Some(length)
         }) {
             if depth == 0 {
@@ -112,9 +118,29 @@ impl<'m> Unpacker<'m, '_> {
             let value = &text[place];
             let origin = Origin::of(value, depth);
             match parsed.take() {
-                Some(node) => self.read_value(node.get(), origin),
+                Some((node, Some(mapping))) => self.read_part(mapping, node.get(), value, origin),
+                Some((node, None)) => self.read_value(node.get(), origin),
                 None => self.read_line(value, origin),
             }
+        }
+    }
+
+    /// The mapping that will probably understand the next value, if it reads only a part of it.
+    fn partial_reader(&self, depth: u8) -> Option<&'m Mapping> {
+        let is_likely = depth == 0 && !self.needs_whole_values;
+        self.mapping
+            .filter(|mapping| is_likely && mapping.paths != ReadPaths::All)
+    }
+
+    /// Reads the `part` of the value `json` that `mapping` needs. If that is no item, reads the whole value.
+    fn read_part(&mut self, mapping: &'m Mapping, part: NodeRef<'_>, json: &str, origin: Origin) {
+        if self.try_mapping(mapping, Candidate::Json(part), origin) {
+            return self.read_truncated(mapping, &BodyItem::new(part, mapping, self.context));
+        }
+        self.needs_whole_values = true;
+        match Node::parse(json) {
+            Ok(whole) => self.read_value(whole.get(), origin),
+            Err(error) => self.refuse(format!("not JSON: {error}")),
         }
     }
 
@@ -123,7 +149,7 @@ impl<'m> Unpacker<'m, '_> {
         if self.mapping.is_none_or(reads_logs) && self.try_text(line, origin) {
             return;
         }
-        let expects_json = self.is_chosen && self.mapping.is_some_and(reads_json);
+        let expects_json = self.is_chosen && self.mapping.is_some_and(Mapping::reads_json);
         match Node::parse(line) {
             Ok(node) => self.read_value(node.get(), origin),
             Err(error) if expects_json || line.starts_with('{') => {
@@ -156,12 +182,16 @@ impl<'m> Unpacker<'m, '_> {
         let Some(mapping) = self.mapping.filter(|_| origin.depth == 0) else {
             return self.read_json(value, origin);
         };
-        let whole = BodyItem::new(value, self.context);
+        let whole = BodyItem::new(value, mapping, self.context);
         match &mapping.format.shape {
             ItemShape::List(places) => self.read_list(places, &whole),
             ItemShape::Json | ItemShape::Line(_) => self.read_json(value, origin),
         }
-        let truncated = mapping.format.truncated.find(&whole).ok().flatten();
+        self.read_truncated(mapping, &whole);
+    }
+
+    fn read_truncated(&mut self, mapping: &Mapping, whole: &BodyItem<'_>) {
+        let truncated = mapping.format.truncated.find(whole).ok().flatten();
         if let Some(count @ 1..) = truncated.and_then(|count| count.as_u64()) {
             self.pass_on(Unpacked::Truncated(count));
         }
@@ -327,7 +357,7 @@ impl<'m> Unpacker<'m, '_> {
     fn recognise(&self, candidate: Candidate<'_>) -> Option<&'m Mapping> {
         let mut others = self.all.own().chain(self.all.all()).filter(|mapping| {
             let is_tried = self.mapping.is_some_and(|tried| tried.name == mapping.name);
-            let says_which = !reads_json(mapping) || !mapping.format.require.is_empty();
+            let says_which = !mapping.reads_json() || !mapping.format.require.is_empty();
             mapping.has_events() && says_which && !is_tried
         });
         others.find(|mapping| candidate.fits(mapping, self.context))
@@ -337,9 +367,11 @@ impl<'m> Unpacker<'m, '_> {
         if self.try_message(Candidate::Json(value)) {
             return;
         }
-        let item = BodyItem::new(value, self.context);
-        let json_mapping = self.mapping.filter(|mapping| reads_json(mapping));
-        let missing = json_mapping.and_then(|mapping| mapping.format.require.missing(&item));
+        let json_mapping = self.mapping.filter(|mapping| mapping.reads_json());
+        let missing = json_mapping.and_then(|mapping| {
+            let item = BodyItem::new(value, mapping, self.context);
+            mapping.format.require.missing(&item)
+        });
         match (unread_formats::of_json(value), missing) {
             (Some(advice), _) => self.not_understood(advice),
             (None, Some(place)) => self.not_understood(&format!("nothing at {place}")),
@@ -363,10 +395,6 @@ impl<'m> Unpacker<'m, '_> {
     fn pass_on(&mut self, unpacked: Unpacked<'m, '_>) {
         (self.on_unpacked)(self.position, unpacked);
     }
-}
-
-fn reads_json(mapping: &Mapping) -> bool {
-    !matches!(mapping.format.shape, ItemShape::Line(_))
 }
 
 /// Can the items of a mapping be lines with a prefix, or other text than JSON?

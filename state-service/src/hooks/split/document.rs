@@ -7,6 +7,8 @@ use minijinja::value::{Enumerator, Object, ObjectRepr, Serde};
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 
+use super::paths::ReadPaths;
+
 /// Larger objects are copied for expressions, because a search for each of their keys would take quadratic time.
 const MAX_SEARCHED_KEYS: u32 = 256;
 
@@ -51,6 +53,8 @@ impl Document {
 struct Builder<'s> {
     source: &'s str,
     document: Document,
+    /// What is read of the next value.
+    paths: &'s ReadPaths,
 }
 
 #[allow(clippy::cast_possible_truncation, reason = "a body has at most 16 MiB")]
@@ -64,7 +68,11 @@ impl<'s> Builder<'s> {
             entries: Vec::with_capacity(entries),
             ..Document::default()
         };
-        Self { source, document }
+        Self {
+            source,
+            document,
+            paths: &ReadPaths::All,
+        }
     }
 
     #[inline]
@@ -97,6 +105,30 @@ impl<'s> Builder<'s> {
 
     fn end(&self) -> u32 {
         narrow(self.document.entries.len())
+    }
+
+    /// Adds the next field of an object, unless it is not one of the `wanted`. Returns whether it was added, and `None` at the end.
+    #[inline]
+    fn add_field<'de, A: MapAccess<'de>>(
+        &mut self,
+        map: &mut A,
+        wanted: &'s ReadPaths,
+    ) -> Result<Option<bool>, A::Error> {
+        let key = Key {
+            builder: self,
+            wanted,
+        };
+        let Some(paths) = map.next_key_seed(key)? else {
+            return Ok(None);
+        };
+        match paths {
+            Some(paths) => {
+                self.paths = paths;
+                map.next_value_seed(self)?;
+            }
+            None => _ = map.next_value::<IgnoredAny>()?,
+        }
+        Ok(Some(paths.is_some()))
     }
 
     /// `length` says how much of the source the value takes.
@@ -145,6 +177,7 @@ impl<'de> Visitor<'de> for &mut Builder<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
         let at = self.open();
         let mut length = 0;
+        self.paths = &ReadPaths::All;
         while list.next_element_seed(&mut *self)?.is_some() {
             length += 1;
         }
@@ -156,9 +189,9 @@ impl<'de> Visitor<'de> for &mut Builder<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
         let at = self.open();
         let mut length = 0;
-        while map.next_key_seed(&mut *self)?.is_some() {
-            map.next_value_seed(&mut *self)?;
-            length += 1;
+        let wanted = self.paths;
+        while let Some(is_added) = self.add_field(&mut map, wanted)? {
+            length += u32::from(is_added);
         }
         let end = self.end();
         self.document.entries[at] = Entry::Map { length, end };
@@ -172,6 +205,38 @@ impl<'de> DeserializeSeed<'de> for &mut Builder<'_> {
     #[inline]
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<(), D::Error> {
         from.deserialize_any(self)
+    }
+}
+
+/// Reads the key of a field. If the field is wanted, adds the key, and returns what is read of its value.
+struct Key<'b, 's> {
+    builder: &'b mut Builder<'s>,
+    wanted: &'s ReadPaths,
+}
+
+impl<'s> Visitor<'_> for Key<'_, 's> {
+    type Value = Option<&'s ReadPaths>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a key")
+    }
+
+    #[inline]
+    fn visit_str<E>(self, key: &str) -> Result<Self::Value, E> {
+        let paths = self.wanted.of_field(key);
+        if paths.is_some() {
+            self.builder.push_text(key);
+        }
+        Ok(paths)
+    }
+}
+
+impl<'de, 's> DeserializeSeed<'de> for Key<'_, 's> {
+    type Value = Option<&'s ReadPaths>;
+
+    #[inline]
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {
+        from.deserialize_str(self)
     }
 }
 
@@ -192,15 +257,15 @@ pub(crate) struct NodeRef<'d> {
 impl Node {
     pub(crate) fn parse(json: &str) -> serde_json::Result<Self> {
         let mut parser = serde_json::Deserializer::from_str(json);
-        let builder = build(json, &mut parser)?;
+        let builder = build(json, &ReadPaths::All, &mut parser)?;
         parser.end()?;
         Ok(builder.finish(json.len()))
     }
 
-    /// Parses the value with which `json` begins. Also returns its length.
-    pub(crate) fn parse_first(json: &str) -> Option<(Self, usize)> {
+    /// Parses these `paths` of the value with which `json` begins. Also returns the length of the value.
+    pub(crate) fn parse_first(json: &str, paths: &ReadPaths) -> Option<(Self, usize)> {
         let mut parser = serde_json::Deserializer::from_str(json);
-        let builder = build(json, &mut parser).ok()?;
+        let builder = build(json, paths, &mut parser).ok()?;
         let length = parser.into_iter::<IgnoredAny>().byte_offset();
         Some((builder.finish(length), length))
     }
@@ -240,11 +305,19 @@ impl Node {
 
 fn build<'j>(
     json: &'j str,
+    paths: &'j ReadPaths,
     parser: &mut serde_json::Deserializer<serde_json::de::StrRead<'j>>,
 ) -> serde_json::Result<Builder<'j>> {
     /// Enough for the usual line of a firewall.
     const USUAL_ENTRIES: usize = 256;
-    let mut builder = Builder::new(json, (json.len() / 4).min(USUAL_ENTRIES));
+    /// Enough for the fields that a usual mapping reads.
+    const SELECTED_ENTRIES: usize = 32;
+    let entries = match paths {
+        ReadPaths::All => (json.len() / 4).min(USUAL_ENTRIES),
+        ReadPaths::Fields(_) => SELECTED_ENTRIES,
+    };
+    let mut builder = Builder::new(json, entries);
+    builder.paths = paths;
     DeserializeSeed::deserialize(&mut builder, parser)?;
     Ok(builder)
 }
@@ -452,6 +525,21 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn the_paths_that_are_read_have_their_whole_values(json in texts(), pointers in vec(vec("a|b|0|1", 0..3), 0..3)) {
+            let mut paths = ReadPaths::NONE;
+            for parts in &pointers {
+                paths.add(parts);
+            }
+            let whole = Node::parse(&json).unwrap();
+            let (selected, length) = Node::parse_first(&json, &paths).unwrap();
+            prop_assert_eq!(length, json.len());
+            for parts in &pointers {
+                let [found, expected] = [&selected, &whole].map(|node| node.get().pointer(parts).map(NodeRef::to_json));
+                prop_assert_eq!(found, expected);
+            }
+        }
+
         #[test]
         fn pointers_and_expressions_see_what_a_tree_of_values_has(json in texts(), parts in vec(r"a|b|0|1|01|\+1", 0..3)) {
             let tree: Value = serde_json::from_str(&json).unwrap();

@@ -2,5 +2,6 @@
 
 pub(crate) mod chunks;
 pub(super) mod document;
+pub(super) mod paths;
 pub(crate) mod pattern;
 pub(crate) mod values;

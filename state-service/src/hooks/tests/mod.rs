@@ -31,7 +31,7 @@ const SITE_DOWN: &str = r#"{"fields": [
 
 impl Hooks {
     fn parse(&self, text: &str) -> Result<Mapping, String> {
-        self.mappings.parse("own", text)
+        self.mappings.parse("own", text, Path::new(""))
     }
 }
 

@@ -70,6 +70,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "hooks::reduce",
             "hooks",
             "objects",
+            "sources",
             "agents",
             "incidents",
             "watch",

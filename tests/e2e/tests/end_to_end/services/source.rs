@@ -278,3 +278,37 @@ async fn a_backup_is_restored_without_repeats_and_a_reset_applies_new_code() -> 
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_reads_one_topic_as_it_is_and_another_with_a_mapping() -> Result<()> {
+    run_test("counter-mapped", async |app| {
+        let plain = create_source(app).await?;
+        let topics = app.topics()?;
+        let mapped = format!("{}.logins", app.id());
+        topics.create(&mapped, 2).await?;
+        let mapping = app.folder().join("logins.toml");
+        let keys = "object = '/names'\nskip_if = '/is_test'\nfields.user = '{{ object }}'";
+        fs::write(&mapping, keys)?;
+        for login in [
+            json!({"names": ["first", "second"]}),
+            json!({"names": "second", "is_test": true}),
+            json!({"names": "last"}),
+        ] {
+            let value = login.to_string();
+            topics
+                .produce(&mapped, Some(0), Some(b"key"), Some(value.as_bytes()))
+                .await?;
+        }
+        let setting = format!("{plain},{mapped}={}", mapping.display());
+        let flags = [("partitions", "1"), ("source-topic", &setting)];
+        let service = start(app, "a", &flags).await?;
+        for (user, calls) in [("last", 1), ("first", 2), ("second", 1)] {
+            let path = format!("objects/{user}");
+            let look = async || get(&service.api().await?, &path).await;
+            until(user, TIMEOUT, look, |found| found["calls"] == calls).await?;
+        }
+        ensure!(topics.dead_letters().await?.is_empty());
+        Ok(())
+    })
+    .await
+}

@@ -16,22 +16,34 @@ use serde_json::json;
 use super::{BANK, Probes, get, probe, problems, state_with, until_clock_shows};
 use crate::kafka::brokers::{not_ready, own_kafka};
 
+/// Writes `value` to each of these partitions, and returns the producer whose transaction is still open.
+pub(super) fn open_transaction(
+    app: &Application,
+    topic: &str,
+    partitions: &[i32],
+    value: &[u8],
+) -> Result<BaseProducer> {
+    let producer: BaseProducer = ClientConfig::new()
+        .set("bootstrap.servers", app.bootstrap())
+        .set("transactional.id", format!("{topic}.open"))
+        .set("transaction.timeout.ms", "600000")
+        .create()?;
+    producer.init_transactions(TIMEOUT)?;
+    producer.begin_transaction()?;
+    for partition in partitions {
+        let record = BaseRecord::to(topic).partition(*partition);
+        let sent = producer.send(record.key("open").payload(value));
+        sent.map_err(|(error, _)| error)?;
+    }
+    producer.flush(TIMEOUT)?;
+    Ok(producer)
+}
+
 impl Probes {
     /// Writes a record to the partition of `region`, and returns the producer whose transaction is still open.
     fn leave_open(&self, app: &Application, region: usize) -> Result<BaseProducer> {
-        let producer: BaseProducer = ClientConfig::new()
-            .set("bootstrap.servers", app.bootstrap())
-            .set("transactional.id", format!("{}.open", self.topic))
-            .set("transaction.timeout.ms", "600000")
-            .create()?;
-        producer.init_transactions(TIMEOUT)?;
-        producer.begin_transaction()?;
         let value = self.value("aborted", region, true, now_ms())?;
-        let record = BaseRecord::to(&self.topic).partition(region.try_into()?);
-        let sent = producer.send(record.key("open").payload(&value));
-        sent.map_err(|(error, _)| error)?;
-        producer.flush(TIMEOUT)?;
-        Ok(producer)
+        open_transaction(app, &self.topic, &[region.try_into()?], &value)
     }
 
     /// Writes one report to partition 0 about each of `count` providers whose names begin with `name`.

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use test_servers::Registry;
 
 mod faults;
+mod several;
 
 const SCHEMA: &str = include_str!("../../../../../../scenarios/payments/report.avsc");
 const BANK: &str = "acme-bank";

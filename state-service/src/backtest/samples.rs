@@ -1,0 +1,130 @@
+//! Shows what a mapping makes of each record in files of samples, as if they were in a source topic.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use common::{
+    avro::wire,
+    process::{output, text::printable, time::now_ms},
+};
+use engine::scenario::{ForeignRecord, Scenario};
+use indicatif::ProgressBar;
+use serde_json::{Map, Value, json};
+
+use super::{
+    ReplayFactory,
+    foreign::{ForeignReader, ReadRecord, RecordCounts},
+    logs,
+};
+use crate::{
+    hooks::{
+        Hooks, Mapping,
+        split::{
+            chunks::{CHUNK_BYTES, Chunk, Chunks, count_lines},
+            values::BatchValues,
+        },
+    },
+    objects::source::SourceReport,
+    offline::time,
+    sources::SourceSetting,
+};
+
+struct SampleReader<'f, S: Scenario> {
+    factory: &'f ReplayFactory<'f, S>,
+    foreign: ForeignReader<S>,
+    mapping: &'f Mapping,
+    is_for_json: bool,
+}
+
+/// Prints a line for each report, and for each record without one. Fails at the end if a record was rejected.
+pub(super) fn show<'f, S: Scenario>(
+    factory: &'f ReplayFactory<'f, S>,
+    hooks: &Hooks,
+    mapping: &'f Mapping,
+    files: &[PathBuf],
+    is_for_json: bool,
+) -> Result<()> {
+    // A topic has no name here, so the mapping's name takes its place as the agent.
+    let setting = SourceSetting {
+        topic: mapping.name.clone(),
+        mapping: Some(mapping.name.clone()),
+    };
+    let mut reader = SampleReader {
+        factory,
+        foreign: ForeignReader::new(factory, &[setting], hooks)?,
+        mapping,
+        is_for_json,
+    };
+    let mut rejected = 0;
+    for path in files {
+        let counts = reader.show_file(path);
+        let counts = counts.with_context(|| path.display().to_string())?;
+        if !is_for_json {
+            output::say(counts.to_string());
+        }
+        rejected += counts.rejected;
+    }
+    ensure!(
+        rejected == 0,
+        "records that would be dead letters: {rejected}"
+    );
+    Ok(())
+}
+
+impl<S: Scenario> SampleReader<'_, S> {
+    fn show_file(&mut self, path: &Path) -> Result<RecordCounts> {
+        let mut counts = RecordCounts::named(&path.display().to_string());
+        let mut chunks = Chunks::new(logs::open(path, &ProgressBar::hidden())?, CHUNK_BYTES);
+        while let Some(chunk) = chunks.next()? {
+            self.show_chunk(&chunk, &mut counts)?;
+        }
+        Ok(counts)
+    }
+
+    fn show_chunk(&mut self, chunk: &Chunk, counts: &mut RecordCounts) -> Result<()> {
+        let mut line = chunk.line;
+        let mut counted = 0;
+        for place in BatchValues::new(&chunk.text, self.mapping.splits_arrays()) {
+            line += count_lines(&chunk.text[counted..place.start]);
+            counted = place.start;
+            let record = ForeignRecord::new(&self.mapping.name, &chunk.text[place], now_ms());
+            let read = self.foreign.read(0, &record, 0);
+            counts.add(&read);
+            self.show_record(&counts.name, line, &read)?;
+        }
+        Ok(())
+    }
+
+    fn show_record(&self, file: &str, line: u64, read: &ReadRecord) -> Result<()> {
+        let reports = read.reports.iter().map(|report| self.fields_of(report));
+        let reports: Vec<_> = reports.collect::<Result<_>>()?;
+        if self.is_for_json {
+            let all = json!({"file": file, "line": line, "reports": reports, "rejected": read.rejected, "warnings": read.warnings});
+            output::say(all.to_string());
+            return Ok(());
+        }
+        let reports = read.reports.iter().zip(&reports);
+        let mut results = Vec::from_iter(reports.map(|(report, fields)| {
+            format!("{} UTC {}", time(report.observed_at_ms), json!(fields))
+        }));
+        results.extend(read.rejected.iter().map(|why| format!("rejected: {why}")));
+        if results.is_empty() {
+            results.push("skipped".to_owned());
+        }
+        results.extend(read.warnings.iter().map(|why| format!("warning: {why}")));
+        for result in results {
+            output::say(format!("line {line}: {}", printable(&result)));
+        }
+        Ok(())
+    }
+
+    /// The fields that the stored report would have, without the empty ones and the generated sequence number.
+    fn fields_of(&self, report: &SourceReport) -> Result<Map<String, Value>> {
+        let schema = self.factory.application.schema_of(&report.value)?;
+        let datum = &report.value[wire::HEADER_LEN..];
+        let json = schema.map_err(|why| anyhow!(why))?.to_json_text(datum)?;
+        let mut fields: Map<String, Value> = serde_json::from_str(&json)?;
+        fields.retain(|name, value| !value.is_null() && name != "sequence");
+        Ok(fields)
+    }
+}

@@ -1,0 +1,121 @@
+//! Compiles the expressions of a mapping, and finds out what they read.
+
+use std::sync::LazyLock;
+
+use minijinja::{Environment, Expression, UndefinedBehavior};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{filters, providers};
+
+/// The only names that an expression may use. Without `range` and other functions, an expression has no way to loop
+/// over anything but the item, the tables and its own literals.
+pub(super) const VARIABLES: [&str; 4] = ["item", "scenario", "tables", "object"];
+
+static LANGUAGE: LazyLock<Environment<'static>> = LazyLock::new(|| {
+    let mut language = Environment::new();
+    // Like a pointer, `item.a.b` has no value if `a` is missing.
+    language.set_undefined_behavior(UndefinedBehavior::Chainable);
+    language.set_debug(false);
+    language.add_filter("fingerprint", |value: minijinja::Value| {
+        let mut json = serde_json::to_value(value).unwrap_or_default();
+        json.sort_all_objects();
+        fingerprint(&json.to_string())
+    });
+    language.add_filter("lookup", filters::lookup);
+    language.add_filter("forwarded_for", filters::forwarded_for);
+    language.add_filter("parsed_apache_client", filters::parsed_apache_client);
+    language.add_filter("attack_rule", filters::attack_rule);
+    language.add_filter("names_rule", filters::names_rule);
+    language.add_filter("aws_rule", providers::aws_rule);
+    language.add_filter("cloudflare_rule", providers::cloudflare_rule);
+    language.add_filter("cloudflare_doubt", providers::cloudflare_doubt);
+    language
+});
+
+/// 16 hexadecimal digits. They are stored in the ids of checks, so they must be the same in all releases.
+pub(crate) fn fingerprint(text: &str) -> String {
+    format!("{:016x}", xxh3_64(text.as_bytes()))
+}
+
+/// Compiles an expression, and checks its names. minijinja would notice a wrong name only when an alert needs it.
+pub(super) fn compile(source: &str) -> Result<Expression<'static, 'static>, String> {
+    let expression = LANGUAGE.compile_expression_owned(source.to_owned());
+    let expression = expression.map_err(|error| error.to_string())?;
+    let mut variables = expression.undeclared_variables(false).into_iter();
+    if let Some(name) = variables.find(|name| !VARIABLES.contains(&name.as_str())) {
+        return Err(format!("unknown variable {name}: write item.{name}"));
+    }
+    let code = without_literals(source).replace('|', " | ");
+    let words = code.split(|c: char| !c.is_alphanumeric() && !"_|.".contains(c));
+    let words: Vec<&str> = words.filter(|word| !["", "not"].contains(word)).collect();
+    for pair in words.windows(2) {
+        let (kind, name) = match pair[0] {
+            "|" => ("filter", pair[1]),
+            "is" => ("test", pair[1]),
+            _ => continue,
+        };
+        let exists = LANGUAGE.compile_expression_owned(format!("'{name}' is {kind}"));
+        let exists = exists.and_then(|exists| exists.eval(()));
+        if !exists.is_ok_and(|exists| exists.is_true()) {
+            return Err(format!("unknown {kind} {name}"));
+        }
+    }
+    Ok(expression)
+}
+
+/// Removes the content of string literals.
+fn without_literals(source: &str) -> String {
+    let mut code = String::new();
+    let mut quote = None;
+    let mut chars = source.chars();
+    while let Some(c) = chars.next() {
+        match (quote, c) {
+            (None, '"' | '\'') => quote = Some(c),
+            (None, _) => code.push(c),
+            (Some(_), '\\') => _ = chars.next(),
+            (Some(open), _) if open == c => {
+                quote = None;
+                code.push(' ');
+            }
+            (Some(_), _) => {}
+        }
+    }
+    code
+}
+
+/// Each use of a variable, with the attributes that follow it: `item.a.b[0].c` is `["item", "a", "b"]`. The list may have
+/// too many, but never too few. minijinja's own analysis misses a variable that is sliced.
+pub(super) fn used_paths(source: &str) -> Vec<Vec<String>> {
+    let code = without_literals(source);
+    let chains = code.split(|c: char| !c.is_alphanumeric() && !"_.".contains(c));
+    let paths = chains.map(|chain| {
+        let names = chain.split('.');
+        let is_name = |name: &&str| name.starts_with(|c: char| !c.is_ascii_digit());
+        Vec::from_iter(names.take_while(is_name).map(str::to_owned))
+    });
+    paths
+        .filter(|path| {
+            path.first()
+                .is_some_and(|name| VARIABLES.contains(&&**name))
+        })
+        .collect()
+}
+
+#[test]
+fn each_use_of_a_variable_is_found() {
+    for (source, expected) in [
+        ("item.a.b > 1 or item.c", "item.a.b item.c"),
+        ("item.a[0].b ~ item.list.0.c", "item.a item.list"),
+        ("item.message[:10]", "item.message"),
+        ("item['a'] | lookup(item . b)", "item item"),
+        ("(item.a).b.item", "item.a"),
+        (
+            "tables.hosts[item.ip] or object",
+            "tables.hosts item.ip object",
+        ),
+        ("'item.a' ~ \"tables\"", ""),
+    ] {
+        let found = Vec::from_iter(used_paths(source).iter().map(|path| path.join(".")));
+        assert_eq!(found.join(" "), expected, "{source}");
+    }
+}
