@@ -264,7 +264,7 @@ async fn a_stalled_topic_is_named_and_causes_no_false_alarm_or_all_clear() -> Re
         // The second sensor renews its finding behind an open transaction, and adds one long after that of the first sensor.
         let open = open_transaction(app, &sensors.names[1], &[0, 1], b"{}")?;
         for renewal_ms in [began_ms + 9_000, began_ms + 18_000] {
-            until_clock_shows(renewal_ms).await;
+            until_clock_shows(renewal_ms).await?;
             sensors.find(0, &["lasting"]).await?;
             sensors.find(1, &["lasting"]).await?;
         }
