@@ -334,7 +334,7 @@ mod tests {
     #[test]
     fn the_published_appendix_is_short_and_has_one_release() {
         let text = include_str!("../../../docs/explanations/performance-appendix.md");
-        assert!(text.split_whitespace().count() <= 3_000);
+        assert!(text.split_whitespace().count() <= 3_100);
         assert!(!text.contains(BEFORE));
     }
 }

@@ -15,10 +15,11 @@ use common::{
 };
 use e2e::Application;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use rdkafka::message::ToBytes;
 use rdkafka::producer::{BaseRecord, Producer as _};
 
 /// Time limit until the broker has acknowledged the last reports.
-const FLUSH: Duration = Duration::from_mins(2);
+pub(crate) const FLUSH: Duration = Duration::from_mins(2);
 
 /// Number and kind of the generated reports.
 #[derive(Clone, Debug)]
@@ -96,6 +97,37 @@ pub async fn encoder(app: &Application) -> Result<Encoder<SiteAttackReport>> {
     Ok(registry.encoder(&topic, schema::SITE_ATTACK_REPORT).await)
 }
 
+/// Creates a producer for large batches, on the brokers of this application.
+pub(crate) fn producer(app: &Application) -> Result<kafka::Producer> {
+    let args = KafkaArgs {
+        bootstrap_servers: app.bootstrap().to_owned(),
+        kafka: Vec::new(),
+    };
+    let mut settings = args.producer("bench");
+    settings
+        .set("linger.ms", "20")
+        .set("batch.size", "262144")
+        .set("queue.buffering.max.messages", "500000");
+    kafka::create(&settings).context("the Kafka settings make no producer")
+}
+
+/// Queues a record for sending. Blocks only if the queue is full.
+pub(crate) fn enqueue<K: ToBytes + ?Sized, P: ToBytes + ?Sized>(
+    producer: &kafka::Producer,
+    mut record: BaseRecord<'_, K, P>,
+) -> Result<()> {
+    loop {
+        match producer.send(record) {
+            Ok(()) => return Ok(()),
+            Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), back)) => {
+                record = back;
+                producer.poll(Duration::from_millis(10));
+            }
+            Err((error, _)) => return Err(error).context("a record was not taken"),
+        }
+    }
+}
+
 /// Sends reports to one application as fast as the broker accepts them.
 pub struct Sender {
     producer: kafka::Producer,
@@ -113,18 +145,8 @@ impl Sender {
     /// # Errors
     /// The Kafka client or the client of the schema registry cannot be created.
     pub async fn to(app: &Application) -> Result<Self> {
-        let args = KafkaArgs {
-            bootstrap_servers: app.bootstrap().to_owned(),
-            kafka: Vec::new(),
-        };
-        let mut settings = args.producer("bench");
-        settings
-            .set("linger.ms", "20")
-            .set("batch.size", "262144")
-            .set("queue.buffering.max.messages", "500000");
-        let producer = kafka::create(&settings).context("the Kafka settings make no producer")?;
         Ok(Self {
-            producer,
+            producer: producer(app)?,
             encoder: encoder(app).await?,
             topic: TopicNames::of(app.id()).reports,
             has_old_times: false,
@@ -161,16 +183,7 @@ impl Sender {
             .key(key.as_bytes())
             .payload(&value);
         record.timestamp = self.has_old_times.then_some(report.observed_at_ms);
-        loop {
-            match self.producer.send(record) {
-                Ok(()) => return Ok(()),
-                Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), back)) => {
-                    record = back;
-                    self.producer.poll(Duration::from_millis(10));
-                }
-                Err((error, _)) => return Err(error).context("a report was not taken"),
-            }
-        }
+        enqueue(&self.producer, record)
     }
 
     /// Lets librdkafka process the answers of the broker. Call this regularly between reports.

@@ -8,10 +8,11 @@ use crate::work::logs::{cases, tools::DUCKDB};
 use crate::work::sizes::{LARGE_MIB, LARGEST_MIB, SMALL_MIB};
 use crate::work::{
     comparison, distance, drain, events, export, fleet, growth, idle, instructions, latency,
-    requests, restore, sizes, takeover,
+    requests, restore, sensors, sizes, takeover,
 };
 
 const CPU: &str = "cpu_s_per_million";
+const WARM_CPU: &str = "warm_cpu_s_per_million";
 const BROKER_CPU: &str = "broker_cpu_s_per_million";
 
 /// What a measured number must fulfil.
@@ -293,6 +294,27 @@ pub const TARGETS: &[Target] = &[
         |r| times(r, "latency", latency::CASES[0].name, "p95_ms"),
     ),
     target(
+        "sensors-cpu",
+        "JSON of three sensors: CPU time for a record, as a share of Kafka Streams with its faster heap",
+        Bound::AtMost(0.5),
+        |r| Some(of_sensors(r, OURS, CPU)? / least_of_heaps(r, CPU)?),
+    ),
+    target(
+        "sensors-cpu-warm",
+        "the same in the second half, when the JVM is warm",
+        Bound::AtMost(0.5),
+        |r| Some(of_sensors(r, OURS, WARM_CPU)? / least_of_heaps(r, WARM_CPU)?),
+    ),
+    target(
+        "sensors-memory",
+        "peak memory, as a share of Kafka Streams with the smaller heap that runs at full speed",
+        Bound::AtMost(0.333),
+        |r| {
+            let of = |variant| of_sensors(r, variant, "peak_rss_mib");
+            Some(of(OURS)? / of(smallest_fast_heap(r)?)?)
+        },
+    ),
+    target(
         "fleet-cpu-before",
         "CPU of the fleet, as a share of the earlier release",
         Bound::AtMost(0.65),
@@ -565,6 +587,24 @@ fn fleet_against_peer(results: &Results, case: &str, memory_mib: u32) -> Option<
     Some(ours / (peer(CPU)? - peer("jit_cpu_s_per_million").unwrap_or(0.0)))
 }
 
+fn of_sensors(results: &Results, variant: &str, metric: &str) -> Option<f64> {
+    results.median("sensors", sensors::CASE, variant, metric)
+}
+
+/// The lowest value that Kafka Streams has with one of its heaps.
+fn least_of_heaps(results: &Results, metric: &str) -> Option<f64> {
+    let values = sensors::HEAPS.iter();
+    let values = values.filter_map(|(name, _)| of_sensors(results, name, metric));
+    values.reduce(f64::min)
+}
+
+/// The variant of Kafka Streams with the smallest heap that costs at most 10 % more CPU time than the fastest one.
+fn smallest_fast_heap(results: &Results) -> Option<&'static str> {
+    let limit = 1.1 * least_of_heaps(results, WARM_CPU)?;
+    let mut names = sensors::HEAPS.iter().map(|(name, _)| *name);
+    names.find(|name| of_sensors(results, name, WARM_CPU).is_some_and(|cpu| cpu <= limit))
+}
+
 /// A metric with many events, against a tenth of them.
 fn of_events(results: &Results, metric: &str) -> Option<f64> {
     let [few, many] = events::SIZES.map(|(_, case)| results.median("events", case, OURS, metric));
@@ -682,6 +722,25 @@ mod tests {
         }
         let numbers = TARGETS[1].numbers(&results).unwrap();
         assert_eq!(numbers.show(1), "6.0 / 8.0 / 10.0");
+    }
+
+    #[test]
+    fn sensors_are_compared_with_the_smallest_heap_that_is_fast() {
+        let [(small, _), (large, _)] = sensors::HEAPS;
+        let values = |cpu, mib| [(CPU, cpu), (WARM_CPU, cpu), ("peak_rss_mib", mib)];
+        for (small_cpu, memory) in [(4.2, "0.500"), (5.0, "0.250")] {
+            let results = sample(&[
+                ("sensors", sensors::CASE, OURS, &values(1.0, 100.0)),
+                ("sensors", sensors::CASE, small, &values(small_cpu, 200.0)),
+                ("sensors", sensors::CASE, large, &values(4.0, 400.0)),
+            ]);
+            let expected = [
+                "ratio sensors-cpu 0.250".to_owned(),
+                "ratio sensors-cpu-warm 0.250".to_owned(),
+                format!("ratio sensors-memory {memory}"),
+            ];
+            assert_eq!(lines(&results), expected);
+        }
     }
 
     #[test]

@@ -40,6 +40,8 @@ pub struct Peer {
 pub struct Stats {
     /// State of the Kafka Streams client, such as `RUNNING`.
     pub state: String,
+    /// Number of records that the instance has read from the topics of sensors.
+    pub source_records: u64,
     /// Number of records that the instance has processed.
     pub records: u64,
     /// Number of reports that changed nothing, because the same or a newer one of the agent was known.

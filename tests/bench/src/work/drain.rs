@@ -231,18 +231,31 @@ pub(super) async fn watch(
     before: u64,
     reports: u64,
 ) -> Result<Watched> {
+    let processed = async || instance.processed().await;
+    let committed = backlog_committed(app, instance, before + reports, TIMEOUT);
+    watch_progress(lab, instance, (before, reports), processed, committed).await
+}
+
+/// Like [`watch`], for any kind of record. `processed` counts them, and `committed` is awaited after the last one.
+pub(super) async fn watch_progress(
+    lab: &Lab,
+    instance: &Instance,
+    (before, reports): (u64, u64),
+    processed: impl AsyncFn() -> Result<u64>,
+    committed: impl Future<Output = Result<()>>,
+) -> Result<Watched> {
     let mut rss_mib = Vec::new();
     instance.url().await?;
-    let begun = reached(instance, before + 1, &mut rss_mib).await?;
+    let begun = reached(instance, &processed, before + 1, &mut rss_mib).await?;
     let broker = lab.broker().await?;
     ensure!(
         begun.records < before + reports,
         "all was done at the first look: too few reports to measure with"
     );
-    let half = reached(instance, before + reports / 2, &mut rss_mib).await?;
+    let half = reached(instance, &processed, before + reports / 2, &mut rss_mib).await?;
     rss_mib.clear();
-    reached(instance, before + reports, &mut rss_mib).await?;
-    backlog_committed(app, instance, before + reports, TIMEOUT).await?;
+    reached(instance, &processed, before + reports, &mut rss_mib).await?;
+    committed.await?;
     let ended = timers_fired(instance, before + reports).await?;
     let broker = broker.zip(lab.broker().await?);
     rss_mib.push(ended.usage.rss_mib as f64);
@@ -332,11 +345,16 @@ impl Moment {
 }
 
 /// Waits until the instance has processed this number of records. Notes its memory at each look.
-async fn reached(instance: &Instance, records: u64, rss_mib: &mut Vec<f64>) -> Result<Moment> {
+async fn reached(
+    instance: &Instance,
+    processed: impl AsyncFn() -> Result<u64>,
+    records: u64,
+    rss_mib: &mut Vec<f64>,
+) -> Result<Moment> {
     let started = Instant::now();
     loop {
         // While the instance is starting, it does not answer yet.
-        let processed = instance.processed().await.unwrap_or(0);
+        let processed = processed().await.unwrap_or(0);
         let moment = Moment::now(instance, processed)?;
         rss_mib.push(moment.usage.rss_mib as f64);
         if processed >= records {

@@ -19,6 +19,7 @@ pub mod logs;
 pub mod notifier;
 pub mod requests;
 pub mod restore;
+pub mod sensors;
 pub mod silences;
 pub mod sizes;
 pub mod source;
@@ -61,6 +62,8 @@ pub enum Work {
     List,
     /// Other rules are tried on past reports
     Backtest,
+    /// Three security sensors write JSON, of which one record in 50 is a finding
+    Sensors,
     /// The state is written to a file, and read from it; not part of a whole run
     Export,
     /// A firewall sends events about one site; not part of a whole run
@@ -79,7 +82,7 @@ pub enum Work {
 
 impl Work {
     /// The kinds of work in a whole run, in the order in which they are measured.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Fleet,
         Self::Uneven,
         Self::Drain,
@@ -93,6 +96,7 @@ impl Work {
         Self::Requests,
         Self::List,
         Self::Backtest,
+        Self::Sensors,
     ];
 
     /// Name of the kind of work in results.
@@ -112,6 +116,7 @@ impl Work {
             Self::Requests => "requests",
             Self::List => "list",
             Self::Backtest => "backtest",
+            Self::Sensors => "sensors",
             Self::Export => "export",
             Self::Events => "events",
             Self::Logs => "logs",
@@ -148,6 +153,7 @@ impl Work {
             Self::Requests => (0.0, requests::SECONDS),
             Self::List => (0.0, list::SECONDS),
             Self::Backtest => backtest::SECONDS,
+            Self::Sensors => (0.0, sensors::SECONDS),
             Self::Export => export::SECONDS,
             Self::Events => (0.0, events::SECONDS),
             Self::Logs => (0.0, logs::SECONDS),
@@ -167,7 +173,7 @@ impl Work {
             }
             Self::Sizes => sizes::OUR_SECONDS,
             Self::Comparison => once + round,
-            Self::Notifier | Self::List | Self::Backtest | Self::Source => 0.0,
+            Self::Notifier | Self::List | Self::Backtest | Self::Sensors | Self::Source => 0.0,
         };
         once + (round + before) * rounds as f64
     }
@@ -191,6 +197,7 @@ impl Work {
             Self::Requests => requests::run(run).await,
             Self::List => list::run(run).await,
             Self::Backtest => backtest::run(run).await,
+            Self::Sensors => sensors::run(run).await,
             Self::Export => export::run(run).await,
             Self::Events => events::run(run).await,
             Self::Logs => logs::run(run).await,

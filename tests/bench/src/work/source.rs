@@ -51,7 +51,8 @@ async fn measure(lab: &Lab, variant: &Variant, load: &Load) -> Result<Values> {
         System::Streams => variant.clone().with("source.topic", &source),
     };
     if variant.system == System::Ours {
-        start_once(lab, &app, &variant, &source).await?;
+        let sources = std::slice::from_ref(&source);
+        start_once(lab, &app, &variant, sources, PARTITIONS).await?;
     }
     let sender = Sender::to(&app).await?.keyed_by_agent_to(&source);
     block_in_place(|| sender.send_all(load.reports(common::now_ms())))?;
@@ -65,20 +66,24 @@ async fn measure(lab: &Lab, variant: &Variant, load: &Load) -> Result<Values> {
     Ok(values)
 }
 
-/// At its first start, a scenario would leave out all reports that later ones have replaced.
-async fn start_once(
+/// At its first start, a scenario would leave out all reports that later ones have replaced. So this starts it while the
+/// topics, which have this many partitions each, are still empty.
+pub(super) async fn start_once(
     lab: &Lab,
     app: &e2e::Application,
     variant: &Variant,
-    source: &str,
+    sources: &[String],
+    partitions: u32,
 ) -> Result<()> {
     let mut instance = variant.start(lab, app, "a")?;
     let topics = app.topics()?;
     let group = format!("{}-source", app.id());
-    let look = async || topics.committed(&group, source).await;
-    e2e::until("the copier has a position", TIMEOUT, look, |all| {
-        all.len() == PARTITIONS as usize
-    })
-    .await?;
+    for source in sources {
+        let look = async || topics.committed(&group, source).await;
+        e2e::until("the copier has a position", TIMEOUT, look, |all| {
+            all.len() == partitions as usize
+        })
+        .await?;
+    }
     instance.terminate().await
 }

@@ -96,6 +96,7 @@ final class HttpApi {
                     .map(line -> line.replaceAll("[^0-9]", ""))
                     .forEach(kib -> stats.put("rss_mib", Long.parseLong(kib) / 1024));
         }
+        stats.put("source_records", counters.sourceRecords.sum());
         stats.put("records", counters.processed.sum());
         stats.put("ignored", counters.ignored.sum());
         stats.put("rejected", counters.rejected.sum());

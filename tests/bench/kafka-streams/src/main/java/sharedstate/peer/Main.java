@@ -23,7 +23,7 @@ import org.slf4j.LoggerFactory;
 import sharedstate.State;
 import sharedstate.siteattack.SiteAttackReport;
 
-/** Runs the site-attack scenario on Kafka Streams until SIGTERM. The benchmarks compare it with shared-state. */
+/** Runs site-attack, or the vote of sensors, on Kafka Streams until SIGTERM. The benchmarks compare it with shared-state. */
 public final class Main {
     private static final Logger LOG = LoggerFactory.getLogger(Main.class);
 
@@ -32,16 +32,14 @@ public final class Main {
     public static void main(String[] arguments) throws Exception {
         Settings settings = Settings.parse(arguments);
         LOG.info("starting with {}", settings);
-        customCoders();
-        Registry registry = new Registry(settings.text("schema.registry.url"));
         int partitions = Topics.ensure(settings);
-        registry.register(settings.reports(), SiteAttackReport.getClassSchema());
-        int stateId = registry.register(settings.states(), State.getClassSchema());
-
         VoteProcessor.Counters counters = new VoteProcessor.Counters();
+        Topology topology = settings.text("sensors.prefix").isEmpty()
+                ? siteAttack(settings, counters)
+                : SensorTopology.build(settings, counters);
+
         HttpApi http = new HttpApi((int) settings.number("http.port"), partitions, counters);
         LOG.info("listening address=127.0.0.1:{}", http.port());
-        Topology topology = topology(settings, counters, registry::byId, stateId);
         KafkaStreams streams = new KafkaStreams(topology, settings.streams(http.port()));
         CountDownLatch ended = new CountDownLatch(1);
         streams.setStateListener((now, before) -> {
@@ -61,6 +59,15 @@ public final class Main {
         }
     }
 
+    /** Registers the schemas of site-attack, and returns its topology. */
+    private static Topology siteAttack(Settings settings, VoteProcessor.Counters counters) throws Exception {
+        customCoders();
+        Registry registry = new Registry(settings.text("schema.registry.url"));
+        registry.register(settings.reports(), SiteAttackReport.getClassSchema());
+        int stateId = registry.register(settings.states(), State.getClassSchema());
+        return topology(settings, counters, registry::byId, stateId);
+    }
+
     /** Lets Avro use the generated code of these classes. This takes half the time of a walk over the schema. */
     static void customCoders() {
         SpecificData.getForClass(SiteAttackReport.class).setCustomCoders(true);
@@ -78,6 +85,15 @@ public final class Main {
                     case "log" -> true;
                     default -> throw new IllegalArgumentException("clock must be wall or log");
                 });
+        var bytes = Serdes.ByteArray();
+        return rekeying(settings, schemas)
+                .addSource("reports", bytes.deserializer(), bytes.deserializer(), settings.reports())
+                .addProcessor("vote", () -> new VoteProcessor(rules, counters, schemas, stateId), "reports")
+                .addStateStore(store(settings), "vote")
+                .addSink("states", settings.states(), bytes.serializer(), bytes.serializer(), "vote");
+    }
+
+    static StoreBuilder<KeyValueStore<byte[], byte[]>> store(Settings settings) {
         var supplier = switch (settings.text("store")) {
             case "rocksdb" -> Stores.persistentKeyValueStore(VoteProcessor.STORE);
             case "memory" -> Stores.inMemoryKeyValueStore(VoteProcessor.STORE);
@@ -86,13 +102,7 @@ public final class Main {
         StoreBuilder<KeyValueStore<byte[], byte[]>> store = Stores.keyValueStoreBuilder(
                         supplier, Serdes.ByteArray(), Serdes.ByteArray())
                 .withLoggingEnabled(Map.of());
-        store = settings.caching() ? store.withCachingEnabled() : store.withCachingDisabled();
-        var bytes = Serdes.ByteArray();
-        return rekeying(settings, schemas)
-                .addSource("reports", bytes.deserializer(), bytes.deserializer(), settings.reports())
-                .addProcessor("vote", () -> new VoteProcessor(rules, counters, schemas, stateId), "reports")
-                .addStateStore(store, "vote")
-                .addSink("states", settings.states(), bytes.serializer(), bytes.serializer(), "vote");
+        return settings.caching() ? store.withCachingEnabled() : store.withCachingDisabled();
     }
 
     /** Gives the reports in the source topic, if there is one, their objects as keys, and writes them to the reports topic. */

@@ -23,6 +23,9 @@ final class Settings {
             Map.entry("partitions", "8"),
             // A topic whose reports have other keys. They are repartitioned through the reports topic.
             Map.entry("source.topic", ""),
+            // With a prefix, sensors vote instead of site-attack. Their topics are PREFIX.suricata, .falco and .wazuh.
+            Map.entry("sensors.prefix", ""),
+            Map.entry("sensors.inventory", "inventory.txt"),
             Map.entry("http.port", "0"),
             Map.entry("state.dir", "kafka-streams-state"),
             Map.entry("store", "rocksdb"),

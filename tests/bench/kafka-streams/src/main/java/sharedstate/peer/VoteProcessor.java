@@ -30,6 +30,7 @@ final class VoteProcessor implements Processor<byte[], byte[], byte[], byte[]> {
 
     /** Numbers of records and states, for all tasks of the process together. */
     static final class Counters {
+        final LongAdder sourceRecords = new LongAdder();
         final LongAdder processed = new LongAdder();
         final LongAdder ignored = new LongAdder();
         final LongAdder rejected = new LongAdder();
