@@ -296,6 +296,7 @@ pub(super) mod tests {
             time: 60_000..1_000_000,
             records: 7,
             misdated: 0,
+            topics: Vec::new(),
             found: [found(&today), found(&new)],
         });
         comparison.rules = UsedRules {
@@ -329,6 +330,7 @@ pub(super) mod tests {
             time: 0..100,
             records: 0,
             misdated: 0,
+            topics: Vec::new(),
             found: [found(), found()],
         };
         assert!(Comparison::of(read).to_string().contains("Stay: 3"));

@@ -162,9 +162,10 @@ async fn each_record_of_each_topic_counts_once_despite_kills() -> Result<()> {
         let mut expected = BTreeMap::new();
         for round in 0..3 {
             let owner = eventually("partition 0 has an owner", TIMEOUT, async || {
-                let cluster = get(&both[0], "/v1/cluster").await?;
-                let owner = cluster["partitions"][0]["owner"].as_str().context("none")?;
-                Ok(usize::from(owner == "b"))
+                let cluster = both[0].api().await?.cluster().await?;
+                let first = cluster.tasks.first().filter(|task| task.running);
+                let owner = first.and_then(|task| task.owner.as_deref());
+                Ok(usize::from(owner.context("none")? == "b"))
             })
             .await?;
             for number in 0..30 {
