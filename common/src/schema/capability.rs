@@ -37,6 +37,8 @@ capabilities! {
     RealNumbers = 15,
     /// Rows with the pace of a vote, with an override that ends with its incident, and with signed reports from fast clocks.
     SenderTimes = 16,
+    /// Rows with a held alarm or its release, and with the fields of an open incident.
+    HeldAlarms = 17,
 }
 
 impl Capability {

@@ -43,11 +43,13 @@ pub enum FieldValue {
     Boolean(bool),
 }
 
-const MAX_FIELDS: usize = 16;
 const MAX_NAME_BYTES: usize = 64;
 const MAX_TEXT_BYTES: usize = 200;
 
 impl Fields {
+    /// Maximum number of fields.
+    pub const MAX: usize = 16;
+
     /// No fields.
     #[must_use]
     pub const fn new() -> Self {
@@ -66,7 +68,7 @@ impl Fields {
         }
         match self.0.iter().position(|(own, _)| own == name) {
             Some(index) => self.0[index].1 = value,
-            None if self.0.len() < MAX_FIELDS => self.0.push((name.to_owned(), value)),
+            None if self.0.len() < Self::MAX => self.0.push((name.to_owned(), value)),
             None => {}
         }
         self
@@ -90,6 +92,17 @@ impl Fields {
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Estimated size in memory, in bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let texts = self.iter().map(|(name, value)| match value {
+            FieldValue::Text(text) => name.len() + text.len(),
+            _ => name.len(),
+        });
+        size_of_val(&self.0[..]) + texts.sum::<usize>()
     }
 }
 
@@ -255,7 +268,7 @@ mod tests {
             fields = fields.with(&format!("n{number}"), number);
         }
         let fields = fields.with("n0", true);
-        assert_eq!(fields.iter().count(), MAX_FIELDS);
+        assert_eq!(fields.iter().count(), Fields::MAX);
         assert_eq!(
             fields.get(&long[..MAX_NAME_BYTES]),
             Some(&long[..MAX_TEXT_BYTES].into())

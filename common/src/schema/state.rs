@@ -65,3 +65,26 @@ pub struct ObjectState {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fields: Option<Fields>,
 }
+
+impl ObjectState {
+    /// While an alarm is held, the first clause of [`Self::why`] ends with these words. The page looks for them, too.
+    #[doc(hidden)]
+    pub const HELD: &str = "is held until an operator releases it";
+    /// After a release, [`Self::why`] begins with these words.
+    #[doc(hidden)]
+    pub const RELEASED: &str = "released by ";
+
+    /// Does the object have an alarm that only an operator can end? An override or a more serious verdict may hide it.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        let first_clause = self.why.as_deref().and_then(|why| why.split("; ").next());
+        first_clause.is_some_and(|clause| clause.ends_with(Self::HELD))
+    }
+
+    /// Is the object normal because an operator has recently released its alarm?
+    #[must_use]
+    pub fn is_released(&self) -> bool {
+        let why = self.why.as_deref();
+        why.is_some_and(|why| why.starts_with(Self::RELEASED))
+    }
+}

@@ -366,8 +366,8 @@ impl<P: TaskProcessor> ProcessorDriver<P> {
     }
 
     /// Simulates a rolling upgrade, in which the oldest instance has this layout.
-    #[cfg(test)]
-    pub(crate) fn run_release_with(&mut self, layout: u8) {
+    #[doc(hidden)]
+    pub fn run_release_with(&mut self, layout: u8) {
         self.layout
             .store(layout, std::sync::atomic::Ordering::Relaxed);
     }

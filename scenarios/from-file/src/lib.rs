@@ -6,7 +6,7 @@
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use engine::scenario::{
-    AnyTally, Case, Decision, Histogram, Measurement, Opinion, Scenario, Tally as _,
+    AnyTally, Case, Decision, FieldValue, Histogram, Measurement, Opinion, Scenario, Tally as _,
     VoteValue as _,
     majority::{self, Count, KOfN},
 };
@@ -206,9 +206,11 @@ impl Scenario for FromFile {
             addresses,
             is_normal_without_votes,
             forget_after,
+            held,
+            state_fields: _,
         } = &*rules.scenario;
         let votes = rules.votes().meaning();
-        Some(format!(
+        let mut meaning = format!(
             "{:?}",
             (
                 votes,
@@ -218,7 +220,12 @@ impl Scenario for FromFile {
                 is_normal_without_votes,
                 forget_after
             )
-        ))
+        );
+        // Commits store the hash of this text, so it must stay the same for a file without `hold`.
+        if !held.is_empty() {
+            meaning = format!("{meaning} held {held:?}");
+        }
+        Some(meaning)
     }
 
     fn trouble_from(&self) -> Option<f64> {
@@ -304,6 +311,20 @@ impl Scenario for FromFile {
 
     fn forget_after_ms(&self) -> Option<i64> {
         Some(i64::try_from(self.file.forget_after?.as_millis()).unwrap_or(i64::MAX))
+    }
+
+    #[inline]
+    fn held_verdicts(&self) -> &[Level] {
+        &self.file.held
+    }
+
+    #[inline]
+    fn report_fields(&self) -> &[&'static str] {
+        &self.file.state_fields
+    }
+
+    fn report_field(report: &Report, name: &str) -> Option<FieldValue> {
+        report.field(name)
     }
 
     fn why(&self, case: &Case<'_, Self>, verdict: Option<Level>) -> Option<String> {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use engine::schema::Verdict as _;
+use engine::schema::{FieldValue, Verdict as _, urls::hide_queries};
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{self, DeserializeSeed, IgnoredAny, VariantAccess as _, Visitor},
@@ -14,6 +14,28 @@ use crate::shape::{Level, Role, shape};
 /// A whole report, for the API and for tests. Make one from JSON, with `serde_json::from_value`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Report(Vec<Value>);
+
+/// Up to this size, each whole number is exact as an `f64`.
+const MAX_EXACT_INTEGER: f64 = 9e15;
+
+impl Report {
+    /// The value of a field, for a state. An empty text counts as missing. A whole number becomes an integer, so that a message
+    /// shows a port as `443` and not as `443.0`.
+    pub(crate) fn field(&self, name: &str) -> Option<FieldValue> {
+        let place = shape().field_names.iter().position(|own| *own == name)?;
+        match &self.0[place] {
+            Value::String(text) if !text.is_empty() => Some(hide_queries(text).into_owned().into()),
+            Value::Bool(value) => Some((*value).into()),
+            Value::Number(number) => Some(match number.as_f64()? {
+                whole if whole.fract() == 0.0 && whole.abs() < MAX_EXACT_INTEGER => {
+                    FieldValue::Integer(whole as i64)
+                }
+                real => real.into(),
+            }),
+            _ => None,
+        }
+    }
+}
 
 impl Serialize for Report {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {

@@ -105,6 +105,7 @@ fn describe(what: &TimelineEvent, at_ms: i64, unit: &str) -> String {
         }
         TimelineEvent::Ended => "the alarm ended".to_owned(),
         TimelineEvent::Over => "the incident was over".to_owned(),
+        TimelineEvent::Released { operator } => format!("{} released the alarm", code(operator)),
         TimelineEvent::Deleted { operator: by } => {
             format!("{} deleted the object", operator(by.as_deref()))
         }

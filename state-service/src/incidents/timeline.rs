@@ -55,6 +55,10 @@ pub(super) enum TimelineEvent {
     },
     Ended,
     Over,
+    /// An operator has ended a held alarm, and with it the incident.
+    Released {
+        operator: String,
+    },
     Deleted {
         operator: Option<String>,
     },
@@ -110,7 +114,10 @@ impl Timeline {
                     let what = match event.event {
                         Event::Began => None,
                         Event::Taken => Some(TimelineEvent::Taken { operator }),
-                        Event::Over => Some(TimelineEvent::Over),
+                        Event::Over => Some(match operator {
+                            Some(operator) => TimelineEvent::Released { operator },
+                            None => TimelineEvent::Over,
+                        }),
                         Event::Deleted => Some(TimelineEvent::Deleted { operator }),
                     };
                     later.extend(what.map(|what| (event.at_ms, what)));

@@ -189,7 +189,13 @@ impl<S: Scenario> Twins<S> {
                 self.driver.encode_command(&command)
             }};
         }
+        let has_holds = !self.driver.processor().scenario.held_verdicts().is_empty();
         match random.below(20) {
+            // Without frequent releases, an object would be held for most of the log.
+            13..16 if has_holds => {
+                let verdict = S::Verdict::all()[0].name().to_owned();
+                encode!(SetState: object_id, verdict, note, ends_with_incident: true)
+            }
             0 => {
                 encode!(SetState: object_id, verdict, note, expires_at_ms, ends_with_incident: expires_at_ms.is_none())
             }

@@ -105,6 +105,7 @@ impl<S: Scenario> Twins<S> {
         if let (NEW_RULES, Some(scenario)) = (rules_id, &self.new_rules) {
             processor.scenario = Arc::clone(scenario);
             processor.threshold = TroubleThreshold::new(scenario.trouble_from());
+            processor.checks_report_age = !scenario.held_verdicts().is_empty();
         }
         processor
     }

@@ -261,15 +261,19 @@ impl<S: Scenario> Object<S> {
         found.map_err(|_| format!("the object has no vote of agent {agent_id:?}"))
     }
 
-    /// Discards the vote of an agent, with all its checks. Returns `true` if it was a vote for trouble.
-    pub(crate) fn withdraw(&mut self, agent_id: &str, withdrawal: Withdrawal) -> bool {
-        let at = self.votes.find(agent_id).ok();
-        if let Some(at) = at {
+    /// Keeps the stored vote of an agent from ever counting again, and removes its checks.
+    pub(super) fn discard_vote(&mut self, agent_id: &str) {
+        if let Ok(at) = self.votes.find(agent_id) {
             self.set_counted(at, false);
             self.remove_checks_of(agent_id);
             self.release(agent_id);
         }
-        let vote = at.map(|at| self.votes.head(at));
+    }
+
+    /// Discards the vote of an agent, with all its checks. Returns `true` if it was a vote for trouble.
+    pub(crate) fn withdraw(&mut self, agent_id: &str, withdrawal: Withdrawal) -> bool {
+        self.discard_vote(agent_id);
+        let vote = self.votes.find(agent_id).ok().map(|at| self.votes.head(at));
         let order = vote.map_or((0, 0), |vote| (vote.observed_at_ms, vote.sequence));
         let all = self.exclusions.get_or_insert_default();
         all.withdrawals

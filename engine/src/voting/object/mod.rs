@@ -30,6 +30,7 @@ pub(crate) mod events;
 pub(crate) mod exclusions;
 pub(crate) mod grace;
 pub mod history;
+pub(crate) mod hold;
 mod numbers;
 mod pruning;
 pub(crate) mod row;
@@ -57,6 +58,8 @@ pub(crate) struct Explanation {
     pub(crate) why: Option<String>,
     pub(crate) kept_until_ms: Option<i64>,
     pub(crate) fields: Option<Fields>,
+    /// May `fields` be incomplete, because the schema of a stored report is unknown?
+    pub(crate) lacks_fields: bool,
 }
 
 /// An override by an operator.
@@ -131,6 +134,10 @@ pub struct Object<S: Scenario> {
     pub(crate) copies: Option<Box<copies::CopiedVotes>>,
     /// `None` unless signed reports have come from a fast clock.
     pub(crate) early_reports: Option<Box<early::EarlyReports>>,
+    /// `None` unless an alarm is held, or was released.
+    pub(crate) hold: Option<Box<hold::AlarmHold>>,
+    /// The [fields from reports](Scenario::report_fields) that were last published during the open incident.
+    pub(crate) incident_fields: Option<Box<Fields>>,
     tally: S::Tally,
 }
 
@@ -213,6 +220,8 @@ impl<S: Scenario> Default for Object<S> {
             grace: None,
             copies: None,
             early_reports: None,
+            hold: None,
+            incident_fields: None,
             tally: S::Tally::empty(),
         }
     }
@@ -433,10 +442,11 @@ impl<S: Scenario> Object<S> {
             self.silence = None;
             expired.note = true;
         }
+        self.expire_release(freshness_ms, now_ms);
         expired
     }
 
-    /// The earliest expiry of a vote, a check, the grace period, the override, the acknowledgement or the silence, in ms since 1970.
+    /// The earliest expiry of a vote, a check, the grace period, a release, the override, the acknowledgement or the silence, in ms since 1970.
     #[must_use]
     pub fn first_expiry_ms(&self, freshness_ms: i64) -> Option<i64> {
         let votes = (0..self.votes.len())
@@ -456,7 +466,16 @@ impl<S: Scenario> Object<S> {
         let acknowledgement = acknowledgement.and_then(|a| a.expires_at_ms);
         let silence = self.silence.as_ref().map(|s| s.expires_at_ms);
         let grace = self.grace.as_ref().and_then(|grace| grace.first_end_ms());
-        let all = [votes, checks, grace, override_, acknowledgement, silence];
+        let release = self.release_expiry_ms(freshness_ms);
+        let all = [
+            votes,
+            checks,
+            grace,
+            release,
+            override_,
+            acknowledgement,
+            silence,
+        ];
         all.into_iter().flatten().min()
     }
 
@@ -471,18 +490,22 @@ impl<S: Scenario> Object<S> {
         now_ms: i64,
         note_expired: bool,
     ) -> Option<Replaced> {
-        let (verdict, basis) = match &self.override_ {
+        let (mut verdict, mut basis) = match &self.override_ {
             Some(override_) => (Some(override_.verdict), Basis::Override),
-            None => {
-                let (verdict, basis) = self.vote(scenario, now_ms).parts();
-                (verdict.map(verdict_index), basis)
-            }
+            None => stored_parts(self.vote_without_hold(scenario, now_ms)),
         };
-        let before = self.current.as_ref();
-        let same = before.is_some_and(|c| c.verdict == verdict && c.basis == basis);
-        if same && cause != Cause::Override && !note_expired {
+        let may_stay = cause != Cause::Override && !note_expired;
+        if self.has_state(verdict, basis) && may_stay {
             return None;
         }
+        // A hold can only prevent a change, so the many reports that change nothing need not look at it.
+        if !scenario.held_verdicts().is_empty() && self.override_.is_none() {
+            (verdict, basis) = stored_parts(self.vote(scenario, now_ms));
+            if self.has_state(verdict, basis) && may_stay {
+                return None;
+            }
+        }
+        let before = self.current.as_ref();
         if self.incident.is_none() && before.is_some_and(|c| c.verdict != verdict) {
             self.acknowledgement = None;
         }
@@ -497,9 +520,23 @@ impl<S: Scenario> Object<S> {
         Some(Replaced(self.current.replace(now)))
     }
 
-    /// What the votes decide, whatever an operator has set.
     #[inline(always)]
+    fn has_state(&self, verdict: Option<u8>, basis: Basis) -> bool {
+        let current = self.current.as_ref();
+        current.is_some_and(|current| current.verdict == verdict && current.basis == basis)
+    }
+
+    /// What the votes decide, whatever an operator has set. This includes an alarm that earlier votes have raised, if it is held.
     pub(crate) fn vote(&self, scenario: Judge<'_, S>, now_ms: i64) -> Decision<S::Verdict> {
+        let voted = self.vote_without_hold(scenario, now_ms);
+        if scenario.held_verdicts().is_empty() {
+            return voted;
+        }
+        self.apply_hold(&scenario, voted)
+    }
+
+    #[inline(always)]
+    fn vote_without_hold(&self, scenario: Judge<'_, S>, now_ms: i64) -> Decision<S::Verdict> {
         let fresh = self.fresh_vote(scenario, now_ms);
         match self.grace {
             None => fresh,
@@ -552,9 +589,29 @@ impl<S: Scenario> Object<S> {
             return Explanation::default();
         }
         let fields = panics::catch(|| scenario.fields(object_id, &self.case(scenario, now_ms)));
+        let explanation = match self.describe_hold(&scenario) {
+            Some(hold) => self.explain_hold(hold, scenario, now_ms),
+            None => self.explain_verdict(scenario, now_ms),
+        };
         Explanation {
             fields: fields.ok().filter(|fields| !fields.is_empty()),
-            ..self.explain_verdict(scenario, now_ms)
+            ..explanation
+        }
+    }
+
+    /// Begins with the description of a `hold`. The usual explanation follows only if the fresh votes give the same verdict.
+    #[cold]
+    fn explain_hold(&self, hold: String, scenario: Judge<'_, S>, now_ms: i64) -> Explanation {
+        let (verdict, basis) = stored_parts(self.fresh_vote(scenario, now_ms));
+        let current = self.current.as_ref();
+        let current = current.filter(|_| self.has_state(verdict, basis));
+        let why = match current.and_then(|current| self.why(current, scenario, now_ms)) {
+            Some(votes) => format!("{hold}; {votes}"),
+            None => hold,
+        };
+        Explanation {
+            why: Some(why),
+            ..Explanation::default()
         }
     }
 
@@ -590,7 +647,7 @@ impl<S: Scenario> Object<S> {
         Explanation {
             why,
             kept_until_ms,
-            fields: None,
+            ..Explanation::default()
         }
     }
 
@@ -775,6 +832,13 @@ impl<S: Scenario> Object<S> {
         let mut votes = (0..=u8::MAX).map(StoredValue::from);
         votes.find(|vote| vote.read::<VoteOf<S>>().is_some() && !self.is_trouble(*vote))
     }
+}
+
+/// The verdict and the basis of a decision, as a row stores them.
+#[inline(always)]
+fn stored_parts<V: Verdict>(decision: Decision<V>) -> (Option<u8>, Basis) {
+    let (verdict, basis) = decision.parts();
+    (verdict.map(verdict_index), basis)
 }
 
 /// Is this verdict normal? `None` means undetermined, which is not normal.

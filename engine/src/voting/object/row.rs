@@ -7,7 +7,7 @@
 
 use common::{
     avro::put,
-    schema::{Acknowledgement, Evidence, Incident, Silence, Verdict as _},
+    schema::{Acknowledgement, Evidence, Fields, Incident, Silence, Verdict as _},
 };
 use serde::de::DeserializeOwned;
 
@@ -18,6 +18,7 @@ use super::{
     events::EventAlarm,
     exclusions::Exclusions,
     grace::GracePeriod,
+    hold::AlarmHold,
     numbers::{ExactNumbers, InRow},
 };
 use crate::{
@@ -71,6 +72,10 @@ const NUMBERS_SECTION: u8 = 7;
 const DISMISSAL_SECTION: u8 = 8;
 /// The tag of the section with the [`EarlyReports`].
 const EARLY_SECTION: u8 = 9;
+/// The tag of the section with the [`AlarmHold`].
+const HOLD_SECTION: u8 = 10;
+/// The tag of the section with [`Object::incident_fields`], as JSON.
+const FIELDS_SECTION: u8 = 11;
 /// Typical length of the head of a row, in bytes.
 const USUAL_HEAD_BYTES: usize = 32;
 
@@ -96,6 +101,8 @@ impl<S: Scenario> Value for Object<S> {
             || self.has_exact_rate()
             || self.override_.is_some()
             || self.early_reports.is_some()
+            || self.hold.is_some()
+            || self.incident_fields.is_some()
         {
             self.put_sections(out);
         }
@@ -170,6 +177,8 @@ impl<S: Scenario> Value for Object<S> {
             copies,
             event_alarm,
             early_reports,
+            hold,
+            incident_fields,
         } = read(bytes)?;
         let mut tally = S::Tally::empty();
         let mut trouble = AlarmVotes::default();
@@ -203,6 +212,8 @@ impl<S: Scenario> Value for Object<S> {
             copies,
             event_alarm,
             early_reports,
+            hold,
+            incident_fields,
             tally,
         })
     }
@@ -290,6 +301,15 @@ impl<S: Scenario> Object<S> {
             sections.push(EARLY_SECTION);
             append_with_length(&mut sections, early);
         }
+        if let Some(hold) = &self.hold {
+            sections.push(HOLD_SECTION);
+            append_with_length(&mut sections, hold);
+        }
+        if let Some(fields) = &self.incident_fields {
+            let json = serde_json::to_vec(fields).expect("fields are valid JSON");
+            sections.push(FIELDS_SECTION);
+            packed::put_bytes(&mut sections, &json);
+        }
         if !sections.is_empty() {
             out.push(SECTIONS_LAYOUT);
             packed::put_bytes(out, &sections);
@@ -331,7 +351,10 @@ impl<S: Scenario> Object<S> {
         /// An agent's id, or a pause.
         const LISTED: usize = 48;
         let incident = self.incident.as_ref();
-        incident.map_or(0, |i| FIXED + LISTED * (i.agents.len() + i.pauses.len()))
+        incident.map_or(0, |open| {
+            let fields = self.incident_fields.as_deref().map_or(0, Fields::bytes);
+            FIXED + LISTED * (open.agents.len() + open.pauses.len()) + fields
+        })
     }
 }
 
@@ -423,6 +446,8 @@ pub(crate) struct ObjectRow {
     pub(crate) copies: Option<Box<CopiedVotes>>,
     pub(crate) event_alarm: Option<Box<EventAlarm>>,
     pub(crate) early_reports: Option<Box<EarlyReports>>,
+    pub(crate) hold: Option<Box<AlarmHold>>,
+    pub(crate) incident_fields: Option<Box<Fields>>,
 }
 
 /// Can the object in this row have a part that is stored in a section?
@@ -531,6 +556,11 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     let early_reports = early_reports
         .map(|mut bytes| take(&mut bytes))
         .transpose()?;
+    let hold = take_prefix(&mut sections, HOLD_SECTION)?;
+    let hold = hold.map(|mut bytes| take(&mut bytes)).transpose()?;
+    let incident_fields = take_prefix(&mut sections, FIELDS_SECTION)?;
+    let incident_fields = incident_fields.map(serde_json::from_slice).transpose();
+    let incident_fields = incident_fields.map_err(|e| e.to_string())?;
     if let Some(tag) = sections.first() {
         return Err(format!(
             "section {tag} was written by another version of this service"
@@ -572,6 +602,8 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
         copies,
         event_alarm,
         early_reports,
+        hold,
+        incident_fields,
     };
     if let Some(set) = &mut row.override_ {
         set.ends_with_incident = is_dismissal;

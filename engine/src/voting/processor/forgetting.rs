@@ -36,7 +36,7 @@ impl<S: Scenario> Object<S> {
         for (_, dated_ms) in self.early_reports.iter().flat_map(|all| all.latest_times()) {
             since_ms = since_ms.max(expiry(dated_ms, freshness_ms));
         }
-        Some(since_ms)
+        Some(since_ms.max(self.release_end_ms(freshness_ms).unwrap_or(i64::MIN)))
     }
 }
 

@@ -212,10 +212,11 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         };
         self.end_incident(*incident, Event::Over, None);
         object.end_dismissal();
+        object.incident_fields = None;
         object.acknowledgement.take().is_some()
     }
 
-    /// Ends the override that dismisses an alarm, if the votes are for a more serious one.
+    /// Ends the override that dismisses an alarm, if the votes are for a more serious one, or for one that is held.
     #[cold]
     pub(super) fn end_outdated_dismissal(&self, object: &mut Object<S>) {
         if object
@@ -224,7 +225,8 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             .is_some_and(|set| set.ends_with_incident)
             && let Some(incident) = &object.incident
             && let Decision::Verdict(verdict) = object.vote(self.processor.judge(), self.now_ms)
-            && verdict.severity() > incident.severity
+            && (verdict.severity() > incident.severity
+                || self.processor.scenario.held_verdicts().contains(&verdict))
         {
             object.end_dismissal();
         }

@@ -38,6 +38,7 @@ mod evidence;
 mod expiry;
 mod findings;
 mod forgetting;
+mod hold;
 mod incidents;
 pub(crate) mod keys;
 pub mod late;
@@ -47,6 +48,7 @@ mod new_rules;
 mod partition;
 mod reconcile;
 pub(super) mod repair;
+mod report_fields;
 mod reports;
 pub mod routine;
 mod silences;
@@ -241,6 +243,9 @@ pub struct ScenarioProcessor<S: Scenario> {
     pub(crate) activity: Option<Arc<AgentActivity>>,
     /// Set if all records need signatures.
     pub(crate) keys: Option<Arc<Keyring>>,
+    /// Can a report be too old for its object, although it is its agent's newest? That needs `keys` or held verdicts. One flag
+    /// for both saves each report a test.
+    pub(crate) checks_report_age: bool,
     /// Without `keys`, these say whether commands need signatures.
     command_keys: Arc<Keyring>,
     /// Set by a replay for a record that the service has refused.
@@ -256,6 +261,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             max_validity_ms: MAX_VALIDITY_MS,
             rules: RulesId::default(),
             threshold: TroubleThreshold::new(scenario.trouble_from()),
+            checks_report_age: !scenario.held_verdicts().is_empty(),
             weights: BTreeMap::new(),
             new_rules_ms: None,
             scenario,
@@ -324,6 +330,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
     /// With `keys`, records count only if they are signed with one of them.
     #[must_use]
     pub fn with_signatures(mut self, keys: Option<Arc<Keyring>>) -> Self {
+        self.checks_report_age |= keys.is_some();
         self.keys = keys;
         self
     }

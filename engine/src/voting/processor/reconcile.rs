@@ -1,6 +1,6 @@
 //! At the end of a replay, lets each object continue from the state that consumers have.
 //!
-//! The votes and the verdict are those of the replay. The version, the open incident and what operators have set come from the
+//! The votes and the verdict are those of the replay. The version, the open incident, a held alarm and what operators have set come from the
 //! published state, because the log may have lost the records that they follow from.
 
 use std::sync::LazyLock;
@@ -41,8 +41,11 @@ pub(super) fn reconcile<S: Scenario>(
         update.now_ms = update.now_ms.max(state.since_ms);
         adopt_notes(object, state, update.now_ms);
         update.adopt_silence(object, state);
+        update.adopt_hold(object, state);
+        update.adopt_fields(object, state);
     }
-    if object.current.is_none() && object.override_.is_none() {
+    let is_held = object.held_alarm(&processor.scenario).is_some();
+    if object.current.is_none() && object.override_.is_none() && !is_held {
         if let Some(open) = object.incident.take() {
             update.end_incident(*open, Event::Deleted, None);
         }
@@ -148,12 +151,8 @@ fn continue_from<S: Scenario>(
     let published = current_of::<S>(state);
     let replayed = object.current.clone();
     let acknowledgement = object.acknowledgement.take();
-    object.decide(
-        update.processor.judge(),
-        Cause::Expiry,
-        update.now_ms,
-        false,
-    );
+    // Force a new state, because an adopted hold may contradict the replayed one.
+    object.decide(update.processor.judge(), Cause::Expiry, update.now_ms, true);
     object.acknowledgement = acknowledgement;
     let decided = object.current.replace(published.clone());
     if replayed.as_ref() != Some(&published) {
@@ -201,7 +200,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         if let Some(current) = &mut object.current {
             current.previous = Some(previous);
         }
-        let why = object.explain(self.processor.judge(), self.object_id(), self.now_ms);
+        let why = self.explain(object);
         self.emit(object, &why);
         object.current = before;
     }

@@ -2,7 +2,7 @@
 
 use common::{
     avro::wire,
-    schema::{ObjectState, Severity, Verdict as _},
+    schema::{Basis, Capability, ObjectState, Severity, Verdict as _},
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -91,7 +91,7 @@ pub(super) fn repair<S: Scenario>(
     });
     if let Some(state) = ahead {
         let object = entry.get_mut_or(Object::default);
-        adopt_votes(object, state, update.has_real_numbers);
+        adopt_votes(object, state, update.all_have(Capability::RealNumbers));
         object
             .current
             .get_or_insert_with(|| reconcile::current_of::<S>(state));
@@ -129,6 +129,14 @@ pub(in crate::voting) fn adopt_state<S: Scenario>(object: &mut Object<S>, state:
 /// Takes over the votes whose reports Kafka has lost. Without them, the object would go back to an earlier verdict.
 fn adopt_votes<S: Scenario>(object: &mut Object<S>, state: &ObjectState, has_real_numbers: bool) {
     let is_normal = state.severity == Some(Severity::Normal);
+    let was_held = object
+        .hold
+        .as_ref()
+        .is_some_and(|hold| hold.verdict.is_some());
+    if was_held && state.basis != Basis::Override && state.severity <= Some(Severity::Normal) {
+        // Only a release can have led to this state.
+        object.release_alarm(None, state.verdict_since_ms.unwrap_or(state.since_ms));
+    }
     object.evidence = state.evidence.clone().filter(|_| !is_normal).map(Box::new);
     for vote in &state.votes {
         if let Some(value) = StoredValue::labelled::<VoteOf<S>>(&vote.verdict) {

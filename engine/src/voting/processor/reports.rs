@@ -49,7 +49,7 @@ enum Placement {
     Check(CheckFields),
     /// The object has this report already.
     Repeated,
-    /// The object has a newer report of the agent.
+    /// The object has a newer report of the agent, or was released after this finding.
     Outdated,
     /// The object id has another, canonical spelling. The report is processed under this key instead.
     OtherKey(Vec<u8>),
@@ -225,9 +225,14 @@ impl<S: Scenario> ScenarioProcessor<S> {
     ) -> Result<Placement, Rejected> {
         let opinion = report.opinion;
         let agent_id = opinion.agent_id;
-        if self.keys.is_some() {
-            // The time of a copy is not signed.
-            self.check_not_forgotten(object, opinion, update.clock.now_ms)?;
+        if self.checks_report_age {
+            if self.keys.is_some() {
+                // The time of a copy is not signed.
+                self.check_not_forgotten(object, opinion, update.clock.now_ms)?;
+            }
+            if object.is_released(opinion) {
+                return Ok(Placement::Outdated);
+            }
         }
         // The fields of a check are not in the scenario's own schema. A report without them can still be about the
         // agent's unnamed check.
@@ -282,7 +287,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let opinion = report.opinion;
         let now_ms = update.now_ms;
         let freshness_ms = self.scenario.freshness_ms();
-        if !update.has_sender_times {
+        if !update.all_have(Capability::SenderTimes) {
             slot.position.pace = VotePace::NONE;
         }
         let lifetime_ms = slot.position.pace.lifetime_ms(freshness_ms);

@@ -63,7 +63,7 @@ impl Routine {
             object_id,
             current,
             &object,
-            &object.explain(judge, object_id, now_ms),
+            &codecs.explain(scenario, object_id, &object, now_ms),
         );
         let mut kind = None;
         codecs.measure_some_votes(

@@ -34,10 +34,8 @@ pub(crate) struct ObjectUpdate<'a, S: Scenario> {
     pub(crate) command: Option<HistoryCommand>,
     /// Set if the change is a copied report, or a timer that is due before that.
     pub(crate) original: Option<Original>,
-    /// Can all instances read rows with real numbers?
-    pub(super) has_real_numbers: bool,
-    /// Do all instances have [`Capability::SenderTimes`]?
-    pub(super) has_sender_times: bool,
+    /// The layout that all running instances have.
+    layout: u8,
     pub(crate) clock: &'a LogClock,
     pub(super) timers: &'a mut Timers,
     pub(crate) outputs: &'a mut Outputs,
@@ -58,13 +56,18 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             suppressions: processor.partition.present(),
             command: None,
             original: context.original,
-            has_real_numbers: context.all_have(Capability::RealNumbers),
-            has_sender_times: context.all_have(Capability::SenderTimes),
+            layout: context.layout,
             clock: context.clock,
             timers: &mut *context.timers,
             outputs: &mut *context.outputs,
         };
         (update, &mut *context.objects)
+    }
+
+    /// Do all running instances have this capability?
+    #[inline(always)]
+    pub(super) fn all_have(&self, capability: Capability) -> bool {
+        capability.is_in(self.layout)
     }
 
     /// The key as text. The task has refused keys that are not UTF-8.
@@ -75,7 +78,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
     /// A measurement as the object may store it.
     #[inline(always)]
     pub(super) fn storable<'r>(&self, mut measured: Measurement<'r>) -> Measurement<'r> {
-        if !self.has_real_numbers {
+        if !self.all_have(Capability::RealNumbers) {
             measured.rate = split_rate(measured.rate).0.map(|whole| whole as f64);
         }
         measured
@@ -119,8 +122,14 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
     /// Asks the scenario for its verdict, unless an operator has overridden it. Returns `true` if the object has a new
     /// state, which must be published. The new state is added to the object's history.
     #[inline(always)]
-    fn decide(&mut self, object: &mut Object<S>, cause: Cause, found: &Findings) -> bool {
+    pub(super) fn decide(
+        &mut self,
+        object: &mut Object<S>,
+        cause: Cause,
+        found: &Findings,
+    ) -> bool {
         if object.override_.is_some() {
+            self.store_hold(object);
             self.end_outdated_dismissal(object);
         }
         let scenario = self.processor.judge();
@@ -139,6 +148,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
                 current.cause = Cause::Vote;
             }
         }
+        self.store_hold(object);
         object.remember(&replaced, self.command.take());
         if found.is_new_outage {
             object.restart_verdict(self.now_ms);
@@ -155,11 +165,20 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
                 evidence::raise(&mut object.evidence, self.storable(measured));
             });
         }
-        let why = object.explain(self.processor.judge(), self.object_id(), self.now_ms);
+        let why = self.explain(object);
         self.emit(object, &why);
+        self.store_fields(object, why);
         if is_normal {
             object.evidence = None;
         }
+    }
+
+    /// The parts of the state that are not stored.
+    #[inline]
+    pub(super) fn explain(&self, object: &Object<S>) -> Explanation {
+        let processor = self.processor;
+        let codecs = &processor.codecs;
+        codecs.explain(&processor.scenario, self.object_id(), object, self.now_ms)
     }
 
     /// Encodes the state, and adds it to the task's outputs. It reaches the states topic with the next commit.

@@ -112,7 +112,7 @@ fn state_of<S: Scenario>(
     now_ms: i64,
 ) -> Option<ObjectState> {
     let current = object.current.as_ref()?;
-    let explanation = object.explain(codecs.judge(scenario), object_id, now_ms);
+    let explanation = codecs.explain(scenario, object_id, object, now_ms);
     Some(to_state(object_id, current, object, &explanation))
 }
 

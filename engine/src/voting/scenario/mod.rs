@@ -304,6 +304,25 @@ pub trait Scenario: Sized + Send + Sync + 'static {
         None
     }
 
+    /// The alarms that stay once the votes have decided them, until an operator releases them.
+    #[doc(hidden)]
+    fn held_verdicts(&self) -> &[Self::Verdict] {
+        &[]
+    }
+
+    /// The fields that a state takes from the stored reports, instead of from [`Self::fields`]. Unlike with
+    /// [`Self::READS_REPORTS`], no decision waits for their schemas.
+    #[doc(hidden)]
+    fn report_fields(&self) -> &[&'static str] {
+        &[]
+    }
+
+    /// The value that a report has for one of the [`Self::report_fields`].
+    #[doc(hidden)]
+    fn report_field(_report: &Self::Report, _name: &str) -> Option<FieldValue> {
+        None
+    }
+
     /// [`Self::NAME`], unless the name is known only at run time.
     #[doc(hidden)]
     #[must_use]

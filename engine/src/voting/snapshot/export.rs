@@ -38,12 +38,15 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
         copies,
         event_alarm,
         early_reports,
+        hold,
+        incident_fields,
         schedule,
         // After an import, all objects are compared with the present mutes and silences.
         last_change: _,
         first: _,
         votes: _,
     } = row;
+    let hold = hold.unwrap_or_default();
     Ok(ExportedObject {
         id: id.to_owned(),
         state: current.map(|current| ExportedState {
@@ -75,6 +78,9 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
         copy_ways: copies.map(|known| known.ways).unwrap_or_default(),
         event_alarm,
         early_reports,
+        held_verdict: hold.verdict.map(|index| name(index, &names.verdicts)),
+        release: hold.release,
+        incident_fields,
         trouble_lasted_ms: checks.and_then(|checks| checks.trouble_lasted_ms),
         votes,
     })

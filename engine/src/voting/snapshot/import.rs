@@ -23,6 +23,7 @@ use crate::{
             copies::CopiedVotes,
             grace::{AwaitedVote, GracePeriod},
             history::{HistoryEntry, TransitionHistory},
+            hold::AlarmHold,
         },
         processor::repair::adopt_state,
         scenario::{Scenario, VoteOf, checked_opinion},
@@ -176,6 +177,13 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             (exported.copy_expiry_ms).map(|expiry_ms| Box::new(CopiedVotes { expiry_ms, ways }));
         object.event_alarm = exported.event_alarm;
         object.early_reports = exported.early_reports;
+        let held = exported.held_verdict.map(|name| self.verdict(&name));
+        let hold = AlarmHold {
+            verdict: held.transpose()?.flatten(),
+            release: exported.release,
+        };
+        object.hold = (hold != AlarmHold::default()).then(|| Box::new(hold));
+        object.incident_fields = exported.incident_fields;
         object.grace = exported.grace.map(|grace| Box::new(self.grace(grace)));
         for vote in &exported.votes {
             self.add_vote(&mut object, vote)

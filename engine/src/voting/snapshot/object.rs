@@ -5,7 +5,7 @@ use std::num::NonZeroI64;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use common::{
     avro::wire,
-    schema::{Acknowledgement, Basis, Cause, Evidence, Incident, Silence},
+    schema::{Acknowledgement, Basis, Cause, Evidence, Fields, Incident, Silence},
 };
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ use super::Vocabulary;
 use crate::voting::{
     object::{
         copies::CopyWays, early::EarlyReports, events::EventAlarm, exclusions::Exclusions,
-        history::HistoryCommand,
+        history::HistoryCommand, hold::AlarmRelease,
     },
     silences::SilenceSchedule,
     votes::{
@@ -57,6 +57,12 @@ pub struct ExportedObject {
     pub(super) event_alarm: Option<Box<EventAlarm>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) early_reports: Option<Box<EarlyReports>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) held_verdict: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) release: Option<AlarmRelease>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) incident_fields: Option<Box<Fields>>,
     pub(super) votes: Vec<ExportedVote>,
 }
 
@@ -97,6 +103,7 @@ impl ExportedObject {
     pub fn has_only_votes_before(&self, at_ms: i64) -> bool {
         self.state.is_some()
             && self.override_.is_none()
+            && self.held_verdict.is_none()
             && self.votes.iter().all(|vote| vote.observed_at_ms < at_ms)
     }
 
@@ -118,6 +125,7 @@ impl ExportedObject {
         let past = self.history.iter().flat_map(|all| &all.transitions);
         (self.verdict().into_iter().chain(previous))
             .chain(self.override_.iter().map(|set| &*set.verdict))
+            .chain(self.held_verdict.as_deref())
             .chain(past.map(|one| &*one.verdict))
     }
 

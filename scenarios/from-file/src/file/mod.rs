@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ops::Range, path::Path, time::Duration};
 
 use engine::{
     scenario::majority::KOfN,
-    schema::{Severity, UNDETERMINED, with_unit},
+    schema::{Fields, Severity, UNDETERMINED, with_unit},
 };
 use serde::Deserialize;
 use toml::Spanned;
@@ -69,6 +69,7 @@ struct WrittenVerdict {
     severity: WrittenSeverity,
     votes: Option<Spanned<u32>>,
     from: Option<Spanned<f64>>,
+    hold: Option<Spanned<bool>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -129,6 +130,10 @@ pub struct File {
     pub(crate) addresses: Option<AddressRules>,
     pub(crate) is_normal_without_votes: bool,
     pub(crate) forget_after: Option<Duration>,
+    /// The alarms that stay until an operator releases them.
+    pub(crate) held: Vec<Level>,
+    /// The fields that a state has, in the order of the file.
+    pub(crate) state_fields: Vec<&'static str>,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -167,7 +172,9 @@ impl File {
                 let addresses = written.addresses(&mut mistakes);
                 let is_normal_without_votes = written.is_normal_without_votes(&mut mistakes);
                 let forget_after = written.forget_after(&mut mistakes);
+                let held = written.held(&mut mistakes);
                 if mistakes.0.is_empty() {
+                    let state_fields = written.state_fields();
                     let warnings = written.warnings();
                     let shape = written.shape(thresholds.as_ref(), addresses.as_ref());
                     return Ok(Self {
@@ -179,6 +186,8 @@ impl File {
                         addresses,
                         is_normal_without_votes,
                         forget_after,
+                        held,
+                        state_fields,
                         warnings,
                     });
                 }
@@ -241,12 +250,14 @@ impl File {
                 (None, None) if votes.votes_for.is_empty() => "the most votes".to_owned(),
                 (None, None) => "the most of the remaining votes".to_owned(),
             };
-            let routine = if shape.routines[place] {
+            let note = if shape.routines[place] {
                 ", and is routine"
+            } else if self.held.contains(&shape.levels[place]) {
+                ", and is held until an operator releases it"
             } else {
                 ""
             };
-            lines.push(format!("  {name} needs {when}{routine}"));
+            lines.push(format!("  {name} needs {when}{note}"));
         }
         if let Some(cap) = self.thresholds.as_ref().and_then(Thresholds::cap) {
             lines.push(format!(
@@ -282,6 +293,10 @@ impl File {
         if let Some(time) = self.forget_after.map(humantime::format_duration) {
             lines.push(format!("an idle object is forgotten after {time}"));
         }
+        if !self.state_fields.is_empty() {
+            let names = self.state_fields.join(", ");
+            lines.push(format!("a state has these fields: {names}"));
+        }
         lines.extend_from_slice(&self.warnings);
         lines.join("\n")
     }
@@ -291,6 +306,11 @@ impl File {
 fn is_name(name: &str, is_letter: fn(&char) -> bool, separator: char) -> bool {
     let is_allowed = |c: char| is_letter(&c) || c.is_ascii_digit() || c == separator;
     name.starts_with(|c| is_letter(&c)) && name.chars().all(is_allowed) && name.len() <= 100
+}
+
+/// A process reads only a few files, so their names may stay in memory.
+fn for_ever(name: &Spanned<String>) -> &'static str {
+    name.get_ref().clone().leak()
 }
 
 impl Written {
@@ -305,7 +325,45 @@ impl Written {
                 verdict.name.get_ref()
             )
         });
-        warning.into_iter().collect()
+        let left_out = self.plain_fields().get(Fields::MAX).map(|first| {
+            format!(
+                "warning: a state has at most {} fields, so {} and those after it are left out: list the important ones first",
+                Fields::MAX,
+                first.get_ref()
+            )
+        });
+        warning.into_iter().chain(left_out).collect()
+    }
+
+    /// The fields in the order of the file, without `measurement` and `kind`. A state has those two as its evidence.
+    fn plain_fields(&self) -> Vec<&Spanned<String>> {
+        let evidence = [self.measurement.as_ref(), self.kind.as_ref()];
+        let mut names = Vec::from_iter(self.fields.keys());
+        names.retain(|name| !evidence.contains(&Some(name)));
+        names.sort_by_key(|name| name.span().start);
+        names
+    }
+
+    fn state_fields(&self) -> Vec<&'static str> {
+        let names = self.plain_fields().into_iter().take(Fields::MAX);
+        names.map(for_ever).collect()
+    }
+
+    fn held(&self, mistakes: &mut Mistakes) -> Vec<Level> {
+        let mut held = Vec::new();
+        for (verdict, index) in self.verdicts.get_ref().iter().zip(0..=u8::MAX) {
+            let Some(hold) = verdict.hold.as_ref().filter(|hold| *hold.get_ref()) else {
+                continue;
+            };
+            let is_alarm = matches!(
+                verdict.severity,
+                WrittenSeverity::Warning | WrittenSeverity::Critical
+            );
+            let what = "hold: only a verdict with the severity warning or critical can be held";
+            mistakes.unless(is_alarm, hold.span(), what);
+            held.push(Level(index));
+        }
+        held
     }
 
     /// The first verdict that is routine, such as a ban.
@@ -618,8 +676,6 @@ impl Written {
     }
 
     fn shape(self, thresholds: Option<&Thresholds>, addresses: Option<&AddressRules>) -> Shape {
-        // A process reads only a few files, so their names may stay in memory.
-        let for_ever = |name: &Spanned<String>| -> &'static str { name.get_ref().clone().leak() };
         let role = |name, kind| match kind {
             Type::Number if self.measurement.as_ref() != Some(name) => Role::Number,
             Type::Number if thresholds.is_some() => Role::Value,

@@ -3,6 +3,9 @@
 mod address_ban;
 mod agents_needed;
 mod checks;
+mod fields;
+mod hold;
+mod hosts;
 mod numbers;
 mod site_down;
 mod site_flood;

@@ -1,6 +1,6 @@
-//! Sets and ends the override of an object.
+//! Sets and ends the override of an object, and releases a held alarm.
 
-use common::schema::{Action, Cause, ClearOverride, SetState, Severity, Verdict as _};
+use common::schema::{Action, Capability, Cause, ClearOverride, SetState, Severity, Verdict as _};
 
 use super::{Apply, Target, admission::check_end};
 use crate::{
@@ -40,18 +40,22 @@ impl Apply for SetState {
         let operator = self.operator.as_deref();
         let note = self.note.as_deref();
         update.command = Some(HistoryCommand::new(Action::SetState, operator, note));
-        let dismisses_alarm = verdict.severity() == Severity::Normal
-            && !verdict.is_routine()
-            && object.incident.is_some();
+        let is_dismissal = self.ends_with_incident
+            && verdict.severity() == Severity::Normal
+            && !verdict.is_routine();
+        if is_dismissal && update.is_release(object) {
+            update.release(object, operator);
+            return Ok(());
+        }
         object.override_ = Some(Box::new(OverrideRow {
             verdict: verdict_index(verdict),
             operator: self.operator,
             note: self.note,
             set_at_ms: self.issued_at_ms,
             expires_at_ms,
-            ends_with_incident: self.ends_with_incident
-                && dismisses_alarm
-                && update.has_sender_times,
+            ends_with_incident: is_dismissal
+                && object.incident.is_some()
+                && update.all_have(Capability::SenderTimes),
         }));
         update.finish(
             object,

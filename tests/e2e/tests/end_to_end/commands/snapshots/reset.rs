@@ -179,3 +179,47 @@ async fn a_changelog_that_was_created_again_is_not_taken_for_a_new_one() -> Resu
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_held_alarm_outlasts_an_import_and_a_reset_without_its_reports() -> Result<()> {
+    const RULES: &str = "name = 'hosts'\nfreshness = '1h'\nquorum = 0\nfields = { team = 'text' }\nverdicts = [
+        { name = 'CLEAN', severity = 'normal' }, { name = 'BAD', severity = 'critical', votes = 1, hold = true }]";
+    run_test("reset-held", async |app| {
+        std::fs::write(app.folder().join("rules.toml"), RULES)?;
+        let mut service =
+            app.state_service("a", &[("scenario", "rules.toml"), ("partitions", "1")])?;
+        service.ready().await?;
+        let finding = serde_json::json!({"agent_id": "falco", "verdict": "BAD", "team": "shop"});
+        super::send_report(&service, "web-1", finding).await?;
+        vote(&service, &["web-1"], "falco", "CLEAN").await?;
+        let before = states(app, &service).await?;
+        ensure!(
+            before[0].is_held() && before[0].fields.is_some(),
+            "{before:?}"
+        );
+        service.terminate().await?;
+        run(app, "verify --scenario rules.toml", 0, "Differences: 0").await?;
+
+        run(app, "export state.jsonl --scenario rules.toml", 0, "").await?;
+        run(
+            app,
+            "import state.jsonl --scenario rules.toml --replace",
+            0,
+            "",
+        )
+        .await?;
+        service.restart().await?;
+        regains_states(app, &service, &before).await?;
+
+        app.topics()?.empty(&app.names().reports).await?;
+        service.terminate().await?;
+        run(app, "reset --execute --scenario rules.toml", 0, "done").await?;
+        service.restart().await?;
+        let without_votes = common::schema::ObjectState {
+            votes: Vec::new(),
+            ..before[0].clone()
+        };
+        regains_states(app, &service, &[without_votes]).await
+    })
+    .await
+}
