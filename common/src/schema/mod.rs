@@ -38,6 +38,8 @@ mod state;
 #[doc(hidden)]
 pub mod events;
 #[doc(hidden)]
+pub mod field_filter;
+#[doc(hidden)]
 pub mod incident;
 #[doc(hidden)]
 pub mod pattern;

@@ -41,7 +41,8 @@ pub(super) struct OverrideBody {
     /// The operator's reason for the override.
     note: Option<String>,
     /// How long the override lasts, such as `15m`. With `never`, it lasts until an operator ends it. That is also the default,
-    /// except that a normal verdict during an incident ends when the agents have recovered.
+    /// except that a normal verdict during an incident ends when the agents have recovered. If the rules hold alarms, a normal verdict
+    /// without `expires_in` releases the held alarm instead.
     expires_in: Option<String>,
 }
 

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     cluster::gather::{GatherScope, ReadTolerance},
     objects::{
-        filter::IdFilter,
+        filter::{IdFilter, StateFilter},
         list::{ListQuery, Page, VerdictFilter},
         plain_list::{ListForm, ListPart, PlainQuery},
         scenario::{Alarm, AnyScenario, Routine},
@@ -36,6 +36,8 @@ pub(super) struct ListOptions {
     pub(super) verdict: Option<String>,
     /// Return only objects with an open incident.
     incident: Option<Open>,
+    /// Only objects whose state has this field with this value, such as `team:shop`.
+    field: Option<String>,
     /// Only objects that match this pattern, such as `*.example.com`.
     #[serde(rename = "match")]
     pattern: Option<String>,
@@ -69,8 +71,23 @@ impl ListOptions {
         Ok(())
     }
 
+    /// Like [`Self::into_query`], for a list that can be filtered by a field.
+    fn into_query_with_field(
+        mut self,
+        scenario: &dyn AnyScenario,
+        scope: GatherScope,
+    ) -> ApiResult<ListQuery> {
+        Ok(ListQuery {
+            field: StateFilter::parse(scenario, self.field.take().as_deref())?,
+            ..self.into_query(scope)?
+        })
+    }
+
     /// The query without the parameters `verdict` and `incident`, which only the list of states has.
     pub(super) fn into_query(self, scope: GatherScope) -> ApiResult<ListQuery> {
+        if self.field.is_some() {
+            return Err(Problem::bad_request("this list has no parameter field"));
+        }
         let stale = stale(self.stale)?;
         let partial = self.partial;
         Ok(ListQuery {
@@ -93,7 +110,7 @@ pub(super) async fn objects(
     let query = ListQuery {
         verdicts: VerdictFilter::parse(&*app.objects.scenario, options.verdict.as_deref())?,
         with_incident: options.incident.is_some(),
-        ..options.into_query(scope)?
+        ..options.into_query_with_field(&*app.objects.scenario, scope)?
     };
     Ok(Json(app.objects.list(&query).await?))
 }
@@ -105,7 +122,8 @@ pub(super) async fn alarms(
     Params(options): Params<ListOptions>,
 ) -> ApiResult<Json<Page<Alarm>>> {
     options.refuse_state_filters()?;
-    Ok(Json(app.objects.alarms(&options.into_query(scope)?).await?))
+    let query = options.into_query_with_field(&*app.objects.scenario, scope)?;
+    Ok(Json(app.objects.alarms(&query).await?))
 }
 
 /// GET /v1/routine: a page of the objects with a routine verdict, sorted by id.
@@ -121,7 +139,7 @@ pub(super) async fn routine(
     }
     let query = ListQuery {
         verdicts: VerdictFilter::parse(&*app.objects.scenario, options.verdict.as_deref())?,
-        ..options.into_query(scope)?
+        ..options.into_query_with_field(&*app.objects.scenario, scope)?
     };
     Ok(Json(app.objects.routine(&query).await?))
 }
@@ -132,6 +150,8 @@ pub(super) async fn routine(
 pub(super) struct PlainOptions {
     /// As in [`ListOptions`]. The default is all alarms and routine verdicts.
     verdict: Option<String>,
+    /// As in [`ListOptions`].
+    field: Option<String>,
     /// As in [`ListOptions`].
     stale: Option<String>,
     /// Begin with a comment line, so that the list is never empty.
@@ -146,6 +166,7 @@ impl PlainOptions {
     fn into_query(self, scenario: &dyn AnyScenario) -> ApiResult<PlainQuery> {
         Ok(PlainQuery {
             verdicts: VerdictFilter::parse_or_findings(scenario, self.verdict.as_deref())?,
+            field: StateFilter::parse(scenario, self.field.as_deref())?,
             stale: stale(self.stale)?,
             form: match (self.ends, self.comment) {
                 (true, _) => ListForm::Ends,
@@ -190,6 +211,7 @@ pub(super) struct PartOptions {
     ids: bool,
     #[serde(rename = "verdict")]
     verdicts: String,
+    field: Option<String>,
     stale: String,
     #[serde(default)]
     ends: bool,
@@ -208,6 +230,7 @@ pub(super) async fn plain_part(
     let stale = Some(options.stale);
     let query = PlainOptions {
         verdict,
+        field: options.field,
         stale,
         comment: false,
         ends: options.ends,

@@ -122,7 +122,7 @@ fn scenario_operations() -> Vec<Operation<ScenarioApp>> {
         Operation::new(M::DELETE, "/v1/silences/{id}", silences::end, "End the silence of a group")
             .writes().answers::<WrittenToAll>(),
         Operation::new(M::GET, OverriddenObject::PATH, silences::overrides, "List the overrides")
-            .query::<ListOptions>().without(&["verdict", "incident"]).answers::<Page<OverriddenObject>>(),
+            .query::<ListOptions>().without(&["verdict", "incident", "field"]).answers::<Page<OverriddenObject>>(),
         Operation::new(M::GET, "/v1/scenarios", scenarios::list, "List the scenarios of the installation")
             .answers::<scenarios::InstalledScenarios>(),
         Operation::new(M::GET, "/v1/agents", agents::list, "List the agents")

@@ -52,7 +52,7 @@ pub(crate) fn routes<S: Service>() -> Routes<ValueApp<S>> {
     Routes {
         operations: vec![
             Operation::new(M::GET, "/v1/objects", list::<S>, "List values")
-                .query::<ListOptions>().without(&["verdict", "incident"]).answers::<Page<ServiceValue>>(),
+                .query::<ListOptions>().without(&["verdict", "incident", "field"]).answers::<Page<ServiceValue>>(),
             Operation::new(M::GET, "/v1/objects/{id}", value::<S>, "Read a value")
                 .query::<ReadOptions>().answers::<ServiceValue>(),
             Operation::new(M::PUT, "/v1/objects/{id}", set::<S>, "Set a value")

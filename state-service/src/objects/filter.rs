@@ -1,8 +1,12 @@
-//! Selects objects by their ids, for all lists.
+//! Selects objects by their ids or by a field, for all lists.
 
-use common::schema::pattern::{ObjectPatterns, host_of};
+use common::schema::{
+    ObjectState,
+    field_filter::FieldFilter,
+    pattern::{ObjectPatterns, host_of},
+};
 
-use super::{ObjectError, ObjectResult};
+use super::{ObjectError, ObjectResult, scenario::AnyScenario};
 
 /// The parameters `match` and `search`. The default selects all objects.
 #[derive(Debug, Clone, Default)]
@@ -46,4 +50,60 @@ impl IdFilter {
 fn contains_text(object_id: &str, text: &str) -> bool {
     object_id.to_lowercase().contains(text)
         || object_id.contains("xn--") && host_of(object_id).is_some_and(|host| host.contains(text))
+}
+
+/// The parameter `field`. The default selects all objects.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct StateFilter(Option<FieldFilter>);
+
+impl StateFilter {
+    /// The fields of a rule file are known, so a misspelt name is an error instead of an empty list.
+    pub(crate) fn parse(scenario: &dyn AnyScenario, text: Option<&str>) -> ObjectResult<Self> {
+        let Some(text) = text else {
+            return Ok(Self::default());
+        };
+        let malformed = |why| ObjectError::Malformed(format!("field={text}: {why}"));
+        let filter: FieldFilter = text.parse().map_err(malformed)?;
+        let known = scenario.report_fields();
+        if scenario.rule_file().is_none() || known.contains(&&*filter.name) {
+            return Ok(Self(Some(filter)));
+        }
+        Err(malformed(match known {
+            [] => "the states of this rule file have no fields".to_owned(),
+            _ => format!(
+                "a state has no such field; choose one of {}",
+                known.join(", ")
+            ),
+        }))
+    }
+
+    pub(super) fn is_set(&self) -> bool {
+        self.0.is_some()
+    }
+
+    pub(super) fn has(&self, state: &ObjectState) -> bool {
+        self.0.as_ref().is_none_or(|filter| {
+            let fields = state.fields.as_ref();
+            fields.is_some_and(|fields| filter.matches(fields))
+        })
+    }
+
+    /// Like [`Self::has`], for a stored row. It is decoded only if a filter is set. The error says why it is damaged.
+    pub(super) fn has_row(
+        &self,
+        scenario: &dyn AnyScenario,
+        id: &str,
+        row: &[u8],
+    ) -> Result<bool, String> {
+        if !self.is_set() {
+            return Ok(true);
+        }
+        let state = scenario.object_state(id, row)?;
+        Ok(state.is_some_and(|state| self.has(&state)))
+    }
+
+    /// The parameter of the same filter, for a request to another instance.
+    pub(super) fn parameter(&self) -> Option<(&str, String)> {
+        self.0.as_ref().map(|filter| ("field", filter.to_string()))
+    }
 }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     ObjectError, ObjectResult, ObjectService,
-    filter::IdFilter,
+    filter::{IdFilter, StateFilter},
     idn,
     scan::PageScan,
     scenario::{Alarm, AnyScenario, Routine, RowIndex},
@@ -36,6 +36,7 @@ pub(crate) struct ListQuery {
     pub(crate) scope: GatherScope,
     pub(crate) verdicts: VerdictFilter,
     pub(crate) ids: IdFilter,
+    pub(crate) field: StateFilter,
     /// Only objects with an open incident.
     pub(crate) with_incident: bool,
     /// Only objects whose id is greater than this one.
@@ -66,6 +67,7 @@ impl ListQuery {
         ] {
             query.extend_pairs(value.map(|value| (name, value)));
         }
+        query.extend_pairs(self.field.parameter());
         query.extend_pairs(self.ids.parameters()).finish()
     }
 }
@@ -110,7 +112,7 @@ impl VerdictFilter {
     }
 
     /// An index that has all objects with these verdicts; `None` if all rows must be read.
-    fn index(&self, scenario: &dyn AnyScenario) -> Option<RowIndex> {
+    pub(super) fn index(&self, scenario: &dyn AnyScenario) -> Option<RowIndex> {
         let mut wanted = scenario.verdicts();
         wanted.retain(|verdict| self.has(verdict.name));
         let has_normal = wanted.iter().any(|one| one.severity == Severity::Normal);
@@ -187,7 +189,10 @@ impl ObjectService {
             &self.cluster,
             query,
             Some(scenario.index(RowIndex::InTrouble)),
-            |id: &str, row: &[u8]| scenario.alarm(id, row, now_ms),
+            |id: &str, row: &[u8]| match scenario.alarm(id, row, now_ms)? {
+                Some(alarm) if query.field.has_row(&**scenario, id, row)? => Ok(Some(alarm)),
+                _ => Ok(None),
+            },
         )
         .await
     }
@@ -201,7 +206,10 @@ impl ObjectService {
             query,
             Some(scenario.index(RowIndex::Routine)),
             |id: &str, row: &[u8]| match scenario.verdict(row) {
-                Some(verdict) if query.verdicts.has(verdict) => scenario.routine(id, row, now_ms),
+                Some(verdict) if query.verdicts.has(verdict) => {
+                    let routine = scenario.routine(id, row, now_ms)?;
+                    Ok(routine.filter(|one| query.field.has(&one.state)))
+                }
                 _ => Ok(None),
             },
         )
@@ -243,7 +251,7 @@ impl ObjectService {
         {
             Ok(None)
         } else {
-            self.state(id, row)
+            Ok(self.state(id, row)?.filter(|state| query.field.has(state)))
         }
     }
 }

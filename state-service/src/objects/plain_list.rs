@@ -3,7 +3,7 @@
 //!
 //! The stores keep a digest of the ids with each verdict, so the tag of a list is known without reading a row. An instance
 //! builds one list at a time, and keeps the last one of each form. No digest covers the ends of the verdicts, so a list with ends
-//! is built again when it is a few seconds old.
+//! is built again when it is a few seconds old. No digest covers fields either, so a request with `field` reads the rows to find its tag.
 
 use std::{
     cmp::Reverse,
@@ -24,7 +24,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     ObjectError, ObjectResult, ObjectService,
+    filter::StateFilter,
     list::VerdictFilter,
+    scan::scan_rows,
     scenario::{AnyScenario, KnownVerdict},
 };
 use crate::{
@@ -61,6 +63,7 @@ pub(crate) enum ListForm {
 #[derive(Debug, Clone)]
 pub(crate) struct PlainQuery {
     pub(crate) verdicts: VerdictFilter,
+    pub(crate) field: StateFilter,
     /// See [`ReadTolerance::stale`].
     pub(crate) stale: Duration,
     pub(crate) form: ListForm,
@@ -76,12 +79,16 @@ pub(crate) struct ListPart {
     /// For each id: when its verdict ends, in ms since 1970. Empty unless the ends were asked for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     ends_ms: Vec<Option<i64>>,
+    /// Was the parameter `field` applied? During an upgrade, an instance may ignore it.
+    #[serde(default)]
+    is_filtered: bool,
 }
 
 /// A list that was built.
 #[derive(Debug)]
 pub(crate) struct BuiltList {
     verdicts: VerdictFilter,
+    field: StateFilter,
     /// When the first row was read.
     began: Instant,
     /// Was each partition's owner confirmed then?
@@ -164,6 +171,7 @@ impl ObjectService {
         let tag_of_ids = self.tag(parts.iter().map(|part| part.digest).sum(), query.form);
         Ok(BuiltList {
             verdicts: query.verdicts.clone(),
+            field: query.field.clone(),
             began,
             is_current: query.stale.is_zero(),
             tag: match query.form {
@@ -191,12 +199,13 @@ impl ObjectService {
                 .append_pair("stale", &format!("{}ms", stale.as_millis()))
                 .append_pair("ids", &with_ids.to_string())
                 .append_pair("ends", &(query.form == ListForm::Ends).to_string())
+                .extend_pairs(query.field.parameter())
                 .finish();
         let tolerance = ReadTolerance {
             stale,
             partial: false,
         };
-        Ok(gather(
+        let parts = gather(
             &self.cluster,
             scope,
             &path,
@@ -204,7 +213,12 @@ impl ObjectService {
             |tasks: &[LocalTask]| self.local_part(tasks, query, with_ids, stale),
         )
         .await?
-        .parts)
+        .parts;
+        if query.field.is_set() && !parts.iter().all(|part| part.is_filtered) {
+            let why = "the parameter field works only when all instances are upgraded";
+            return Err(ClusterError::unavailable(why).into());
+        }
+        Ok(parts)
     }
 
     /// The part of a list that the stores of this instance have.
@@ -216,14 +230,16 @@ impl ObjectService {
         stale: Duration,
     ) -> Result<ListPart, ClusterError> {
         self.cluster.lag.check(&self.cluster.query, tasks, stale)?;
-        let part = if with_ids {
-            read_ids(&*self.scenario, tasks, query)
+        let part = if query.field.is_set() {
+            read_filtered(&*self.scenario, tasks, query, with_ids)
+        } else if with_ids {
+            read_ids(&*self.scenario, tasks, query).map_err(ClusterError::internal)
         } else {
-            read_digest(&*self.scenario, tasks, &query.verdicts)
+            read_digest(&*self.scenario, tasks, &query.verdicts).map_err(ClusterError::internal)
         };
         // A replay can have begun during the read.
         self.cluster.lag.check(&self.cluster.query, tasks, stale)?;
-        part.map_err(ClusterError::internal)
+        part
     }
 
     /// The rules are part of the tag, because they say which objects are left out.
@@ -243,6 +259,7 @@ impl ObjectService {
 fn can_reuse(list: &BuiltList, query: &PlainQuery, tag: &str, arrived: Instant) -> bool {
     let is_recent = query.form != ListForm::Ends || list.began.elapsed() < ENDS_MAX_AGE;
     list.verdicts == query.verdicts
+        && list.field == query.field
         && (list.tag_of_ids == tag && is_recent || list.is_current && list.began >= arrived)
 }
 
@@ -305,6 +322,59 @@ fn read_ids(
         }
     }
     Ok(part)
+}
+
+/// Like [`read_ids`], for a query with a field. It decodes each object that has one of the verdicts.
+fn read_filtered(
+    scenario: &dyn AnyScenario,
+    tasks: &[LocalTask],
+    query: &PlainQuery,
+    with_ids: bool,
+) -> Result<ListPart, ClusterError> {
+    let index = query.verdicts.index(scenario);
+    let index = index.map(|index| scenario.index(index));
+    let mut part = ListPart {
+        is_filtered: true,
+        ..ListPart::default()
+    };
+    for task in tasks {
+        let mut added = Ok(());
+        scan_rows(&task.store, index, &[OBJECT], |key, row| {
+            added = add_if_selected(&mut part, scenario, query, &key[1..], row);
+            added.is_ok()
+        })
+        .map_err(ClusterError::internal)?;
+        added.map_err(ClusterError::Internal)?;
+    }
+    if !with_ids {
+        part.ids = String::new();
+        part.ends_ms = Vec::new();
+    }
+    Ok(part)
+}
+
+/// The error says why the row is damaged.
+fn add_if_selected(
+    part: &mut ListPart,
+    scenario: &dyn AnyScenario,
+    query: &PlainQuery,
+    id: &[u8],
+    row: &[u8],
+) -> Result<(), String> {
+    let Some(verdict) = scenario.verdict(row).filter(|one| query.verdicts.has(one)) else {
+        return Ok(());
+    };
+    if query
+        .field
+        .has_row(scenario, &String::from_utf8_lossy(id), row)?
+    {
+        let bytes = part.ids.len();
+        add_id(part, &query.verdicts, id, verdict);
+        if query.form == ListForm::Ends && part.ids.len() > bytes {
+            part.ends_ms.push(scenario.until_ms(row));
+        }
+    }
+    Ok(())
 }
 
 fn add_id(part: &mut ListPart, verdicts: &VerdictFilter, id: &[u8], verdict: &str) {

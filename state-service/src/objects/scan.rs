@@ -112,7 +112,7 @@ impl<T, R: Fn(&str, &[u8]) -> Result<Option<T>, String>> PageScan<'_, R> {
 }
 
 /// Visits the rows from the key `from` on, until `visit` returns `false`. With an `index`, visits only the rows in it.
-fn scan_rows(
+pub(super) fn scan_rows(
     store: &Store,
     index: Option<IsMarked>,
     from: &[u8],

@@ -58,6 +58,7 @@ pub(crate) trait AnyScenario: Send + Sync {
     fn unit(&self) -> &'static str;
     fn question(&self) -> Option<&str>;
     fn rule_file(&self) -> Option<&str>;
+    fn report_fields(&self) -> &[&'static str];
     fn freshness_ms(&self) -> i64;
     /// Without `UNDETERMINED`.
     fn verdicts(&self) -> Vec<KnownVerdict>;
@@ -140,6 +141,10 @@ impl<S: Scenario> AnyScenario for TypedScenario<S> {
 
     fn rule_file(&self) -> Option<&str> {
         self.0.scenario.rule_file()
+    }
+
+    fn report_fields(&self) -> &[&'static str] {
+        self.0.scenario.report_fields()
     }
 
     fn freshness_ms(&self) -> i64 {

@@ -51,6 +51,10 @@ const PARAMETERS: &[(&str, &str)] = &[
         "Only an object with this very spelling of the id. Implies `If-Match: *`.",
     ),
     ("expected", "Only agents that are expected or muted."),
+    (
+        "field",
+        "Only objects whose state has this field with this value, such as `team:shop`.",
+    ),
     ("format", "The format of the answer."),
     ("id", "The id, percent-encoded."),
     ("incident", "Only objects with an open incident."),

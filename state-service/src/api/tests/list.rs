@@ -94,3 +94,21 @@ async fn a_stage_of_a_replay_is_no_list() {
     app.instances[OWNER].set_complete_until(Some(i64::MAX));
     assert_eq!(list(&app, OTHER, "", &tag).await.0, 304);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_field_filter_is_checked_and_has_a_tag_of_its_own() {
+    let app = TestApp::start(&[]).await;
+    app.vote("shop.example", "UNDER_ATTACK").await;
+    let (_, tag, _) = list(&app, OTHER, "", "").await;
+    let (status, _, text) = list(&app, OTHER, "?field=team:shop", &tag).await;
+    assert_eq!((status, &*text), (200, ""));
+    assert_eq!(list(&app, OTHER, "", "").await.2, "shop.example\n");
+    for path in ["objects", "alarms", "routine", "list"] {
+        let answer = app
+            .call(&format!("GET /v1/{path}?field=team"), NO_BODY)
+            .await;
+        answer.assert_problem(400, "such as team:shop");
+    }
+    let answer = app.call("GET /v1/overrides?field=team:shop", NO_BODY).await;
+    answer.assert_problem(400, "no parameter field");
+}
