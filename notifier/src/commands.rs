@@ -17,7 +17,7 @@ use common::{
         config::{Validate, installed, parse_from, validation, with_short_help},
         output,
     },
-    schema::{DEAD_LETTER, DeadLetter},
+    schema::{DEAD_LETTER, DeadLetter, Fields, field_filter::FieldFilter},
 };
 
 use crate::{
@@ -69,6 +69,9 @@ struct RoutesArgs {
     /// A verdict of the scenario that is not an alarm; repeatable
     #[arg(long, value_name = "VERDICT")]
     normal: Vec<String>,
+    /// A field of the object's state, such as team:shop; repeatable
+    #[arg(long, value_name = "NAME:VALUE")]
+    field: Vec<FieldFilter>,
     #[command(flatten)]
     settings: NotifierSettings,
 }
@@ -279,6 +282,9 @@ fn routes(args: &RoutesArgs) -> Result<ExitCode> {
         _ => Level::named(verdict),
     };
     let (routes, configs) = (routes_of(&args.settings)?, args.settings.configs());
+    let given = args.field.iter();
+    let fields = [given.fold(Fields::new(), |all, one| all.with(&one.name, &one.value))];
+    let target = RouteTarget::parse(&args.object).with_fields(&fields);
     let mut found = Vec::new();
     for Config {
         application_id: id, ..
@@ -286,7 +292,7 @@ fn routes(args: &RoutesArgs) -> Result<ExitCode> {
     {
         let own = routes
             .of_applications(&[id])
-            .explain(&args.object, change, level_of);
+            .explain(target, change, level_of);
         found.extend(own.into_iter().map(|(to, routes)| match configs.len() {
             1 => (to, routes),
             _ => (format!("{id}: {to}"), routes),
@@ -297,6 +303,9 @@ fn routes(args: &RoutesArgs) -> Result<ExitCode> {
             let hint = format!("if it is none, add --normal {verdict}");
             output::complain(format!("{verdict} is taken for an alarm; {hint}"));
         }
+    }
+    if args.field.is_empty() && routes.select_by_fields() {
+        output::complain("some routes select by fields; to see them, add --field NAME:VALUE");
     }
     if found.is_empty() {
         output::say("no recipient is notified of this change");
@@ -467,9 +476,9 @@ impl Resender {
         for cover in &notice.covers {
             alarms.remove(&cover.object_id);
         }
+        // The list has no fields, so an alarm counts if it may belong to the recipient.
         alarms.retain(|id, listed| {
-            let mut routes = self.routes.of_target(RouteTarget::Object(id));
-            listed.is_alarm && routes.any(|route| route.has(&to.address))
+            listed.is_alarm && self.routes.of(&to.address).any(|route| route.has_id(id))
         });
         notice.others_open = alarms.len();
         Ok(Some(notice))

@@ -17,6 +17,7 @@ use axum::{
     middleware,
     routing::get,
 };
+use common::schema::Fields;
 use common::{
     http::{
         access,
@@ -317,6 +318,8 @@ async fn notices(State(health): State<Health>) -> Json<NoticeBacklog> {
 #[derive(Deserialize)]
 struct ObjectQuery {
     object: String,
+    /// The fields of its state, as JSON.
+    fields: Option<String>,
 }
 
 /// Returns the runbooks and contacts in the routes of an object.
@@ -325,7 +328,11 @@ async fn advice(
     Query(about): Query<ObjectQuery>,
 ) -> Json<MatchingRoutes> {
     let routes = routes.borrow().of_applications(&[application_id]);
-    let matching = routes.of_target(RouteTarget::parse(&about.object));
+    let fields: Option<Fields> = about
+        .fields
+        .and_then(|json| serde_json::from_str(&json).ok());
+    let matching =
+        routes.of_target(RouteTarget::parse(&about.object).with_fields(fields.as_slice()));
     let routes = matching.map(advice_of).collect();
     Json(MatchingRoutes { routes })
 }

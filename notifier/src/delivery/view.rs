@@ -48,6 +48,8 @@ pub(super) struct TemplateData {
     is_reminder: bool,
     /// See [`Notice::is_late`].
     is_late: bool,
+    /// Does one of the alarms stay until an operator releases it?
+    has_held: bool,
     /// The objects by verdict, the most serious first.
     groups: Vec<Group>,
     /// The object, if the notice has only one.
@@ -119,6 +121,8 @@ struct ObjectData {
     colour: &'static str,
     /// Is the incident over?
     is_over: bool,
+    /// Does the alarm stay until an operator releases it?
+    is_held: bool,
     /// For a pager: must the alert only be acknowledged?
     is_acknowledgement: bool,
     /// The verdict that the recipient was told last.
@@ -202,6 +206,7 @@ impl TemplateData {
             subject: subject(notice, &groups),
             is_reminder: notice.is_reminder,
             is_late: notice.is_late,
+            has_held: objects.iter().any(|object| object.is_held),
             guides: guides(&objects),
             left_out: notice.left_out,
             single: objects.into_iter().exactly_one().ok().cloned(),
@@ -270,7 +275,7 @@ fn groups(
                 verdict,
                 is_known,
                 noun: match target {
-                    RouteTarget::Object(_) => "object",
+                    RouteTarget::Object(..) => "object",
                     RouteTarget::Agent(_) => "agent",
                     RouteTarget::Outage(_) => "component",
                     RouteTarget::Warning(_) => "warning",
@@ -429,6 +434,7 @@ impl ObjectData {
             taken,
             colour: colour(&state.verdict, item.level(), state.severity),
             is_over,
+            is_held: state.is_held() && !is_over,
             is_acknowledgement: item.is_acknowledgement,
             known: item.known.as_deref().map(words),
             when: match (is_over, &before) {
@@ -455,6 +461,8 @@ impl ObjectData {
             counted: (item.counted_ms.is_none()).then(|| clock.show(state.since_ms)),
             reason: match &why {
                 _ if !item.is_object() => about_agent.join(" "),
+                Some(why) if state.is_released() => why.clone(),
+                Some(why) if state.is_held() && state.basis == Basis::Votes => why.clone(),
                 Some(why) => format!("{}: {why}", reason(item)),
                 None => reason(item).to_owned(),
             },

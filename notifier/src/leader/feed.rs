@@ -255,6 +255,7 @@ impl<'a> StatesFeed<'a> {
         policy: &mut NotificationPolicy,
     ) -> &'static str {
         let object_id = state.object_id.clone();
+        let fields = state.fields.clone();
         let since_ms = state.since_ms;
         let now_ms = now_ms();
         let is_first = state.previous_verdict.as_ref() != Some(&state.verdict)
@@ -272,7 +273,12 @@ impl<'a> StatesFeed<'a> {
         let published_ms = record.timestamp_ms.unwrap_or(since_ms);
         policy.published(&object_id, since_ms, published_ms, now_ms);
         if is_first && policy.is_unrouted(&object_id) {
-            tracing::warn!(object_id, "no route reports this alarm to any recipient");
+            let fields = fields.and_then(|fields| serde_json::to_string(&fields).ok());
+            tracing::warn!(
+                object_id,
+                fields,
+                "no route reports this alarm to any recipient"
+            );
             counter!(metrics::ALARMS_UNHEARD, self.parts.shared.health.labels()).increment(1);
         }
         let mut outcome = "no-mail";

@@ -6,14 +6,14 @@
 use common::{
     now_ms,
     schema::{
-        Basis, Cause, Evidence, Incident, ObjectState, Severity, Silence, Taken,
+        Basis, Cause, Evidence, Fields, Incident, ObjectState, Phase, Severity, Silence, Taken,
         incident::{CALM_FOR_MS, IncidentInput, shortened},
     },
 };
 use serde::{Deserialize, Serialize};
 
 use super::{Timing, catch_up::CatchUpHold, subject::Subject};
-use crate::routing::Level;
+use crate::routing::{Level, RouteTarget, routes::Routes};
 
 /// Maximum number of votes of a state that are kept. Messages show no more.
 const MAX_VOTES: usize = 50;
@@ -64,6 +64,10 @@ pub(crate) struct TrackedIncident {
     /// Has the incident ended only because its alerts have expired, and has no agent voted since?
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_expired: bool,
+    /// The values of fields by which routes have selected the object. Such a route keeps the incident until its end, even if
+    /// the field changes or disappears.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub matched_fields: Vec<Fields>,
 }
 
 impl TrackedIncident {
@@ -92,9 +96,23 @@ impl TrackedIncident {
             is_replayed: false,
             expired_silence_ms: None,
             has_expired: false,
+            matched_fields: Vec::new(),
         };
         tracked.update(state, timing, now_ms);
         tracked
+    }
+
+    /// Notes which routes select the latest state by its fields.
+    pub(super) fn match_fields(&mut self, routes: &Routes) {
+        if let Some(fields) = &self.state.fields {
+            routes.add_matches(fields, &mut self.matched_fields);
+        }
+    }
+
+    /// What selects the routes of this incident.
+    pub(super) fn target(&self) -> RouteTarget<'_> {
+        let target = self.subject.target(&self.state.object_id);
+        target.with_fields(&self.matched_fields)
     }
 
     /// Does `state` begin another incident? The caller then needs [`Self::new`] instead of [`Self::update`].
@@ -225,6 +243,10 @@ impl TrackedIncident {
     /// When the incident is over for the recipients, unless the alarm comes back; `None` if [`Self::ended_ms`] is.
     pub(crate) fn over_ms(&self, timing: &Timing) -> Option<i64> {
         let incident = self.state.incident.as_ref()?;
+        // Only a release publishes an incident that is over. Its alarm cannot come back, so there is nothing to wait for.
+        if incident.phase == Phase::Over {
+            return self.ended_ms();
+        }
         // An incident that an operator has set to normal has no `over_ms`, but it ends for the recipients.
         let calm_ms = incident
             .over_ms

@@ -129,6 +129,7 @@ impl TrackedObject {
         self.told.retain(|(to, known)| {
             known.awaits_resolution() || routes.kind(to) == RecipientKind::Pager
         });
+        self.keep_routes_of(&old, routes);
         for (to, known) in &mut self.told {
             if routes.kind(to) == RecipientKind::Pager {
                 known.supersede();
@@ -144,6 +145,25 @@ impl TrackedObject {
                 until_ms: old.ended_ms().unwrap_or(self.tracked.started_ms),
                 evidence: worst(earlier.and_then(|e| e.evidence), old.evidence.as_ref()),
             });
+        }
+    }
+
+    /// Keeps the routes that have selected the `old` incident by its fields, if one of their recipients still waits for its end.
+    /// A pager gets that end without a route.
+    fn keep_routes_of(&mut self, old: &TrackedIncident, routes: &Routes) {
+        let id = &old.state.object_id;
+        let without_fields = routes.recipients_of(RouteTarget::Object(id, &[]));
+        for fields in &old.matched_fields {
+            let selected =
+                routes.recipients_of(RouteTarget::Object(id, std::slice::from_ref(fields)));
+            let mut waiting = self.told.iter().map(|(to, _)| to);
+            if waiting.any(|to| {
+                selected.contains_key(to)
+                    && !without_fields.contains_key(to)
+                    && routes.kind(to) != RecipientKind::Pager
+            }) {
+                self.tracked.matched_fields.push(fields.clone());
+            }
         }
     }
 
@@ -167,9 +187,10 @@ impl TrackedObject {
         let tracked = &mut self.tracked;
         tracked.is_replayed =
             tracked.hold.is_some() || tracked.is_replayed && tracked.level() != Level::Alarm;
+        tracked.match_fields(routes);
         let tracked = &self.tracked;
         let mut told: HashMap<Address, NotificationLogEntry> = self.told.drain(..).collect();
-        let mut concerned = routes.recipients_of(tracked.subject.target(&tracked.state.object_id));
+        let mut concerned = routes.recipients_of(tracked.target());
         // A pager whose routes no longer match the object still gets the end of its alert.
         for (to, known) in &mut told {
             if routes.kind(to) == RecipientKind::Pager && !concerned.contains_key(to) {
@@ -389,10 +410,10 @@ impl NotificationPolicy {
         let began_ms = state.incident.as_ref().map(|incident| incident.began_ms);
         state.verdict_since_ms = began_ms.or(state.verdict_since_ms);
         let mut told = Vec::new();
-        for (to, routes) in self
-            .routes
-            .recipients_of(RouteTarget::Object(&state.object_id))
-        {
+        for (to, routes) in self.routes.recipients_of(RouteTarget::Object(
+            &state.object_id,
+            state.fields.as_slice(),
+        )) {
             // Without a journal, the first state of an object was mailed only if a route had `NEW -> ...`.
             let is_mailed = state.previous_verdict.is_some()
                 || routes

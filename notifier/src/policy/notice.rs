@@ -373,8 +373,8 @@ impl Notice {
             .count();
         let threads = chosen.iter().filter_map(|(_, _, known, _)| known.thread);
         notice.threads = threads.sorted().dedup().collect();
-        for ((_, object_id), tracked, known, reason) in chosen {
-            let routes = routes.of_target(tracked.subject.target(object_id));
+        for (_, tracked, known, reason) in chosen {
+            let routes = routes.of_target(tracked.target());
             let routes = routes.filter(|route| route.has(to)).collect_vec();
             let case = RecipientCase::new(tracked, known, kind, &routes, timing);
             let (cover, mut item) = case.describe(reason.unwrap_or(NotifyReason::Repeat), at_ms);

@@ -269,7 +269,7 @@ impl NotificationPolicy {
             }
         }
         list.retain(|id, listed| {
-            listed.is_alarm && matches!(RouteTarget::parse(id), RouteTarget::Object(_))
+            listed.is_alarm && matches!(RouteTarget::parse(id), RouteTarget::Object(..))
         });
         suspects.extend(list.into_keys());
         suspects

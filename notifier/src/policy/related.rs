@@ -51,7 +51,7 @@ impl IncidentsByHost {
         let found = hosts.filter_map(|host| self.0.get(&host)).flatten();
         let visible = found.filter(|other| {
             routes
-                .of_target(RouteTarget::Object(&other.object_id))
+                .of_target(RouteTarget::Object(&other.object_id, &[]))
                 .any(|route| route.has(to))
         });
         visible.take(MAX_RELATED).cloned().collect()

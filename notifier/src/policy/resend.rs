@@ -16,7 +16,7 @@ impl Notice {
     /// The ids of the notice's objects. Expected agents are left out, because they have no state.
     pub(crate) fn object_ids(&self) -> Vec<String> {
         let ids = self.covers.iter().map(|cover| cover.object_id.clone());
-        ids.filter(|id| matches!(RouteTarget::parse(id), RouteTarget::Object(_)))
+        ids.filter(|id| matches!(RouteTarget::parse(id), RouteTarget::Object(..)))
             .collect()
     }
 

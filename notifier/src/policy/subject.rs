@@ -62,7 +62,7 @@ impl Subject {
     /// What selects the routes of this subject, which is tracked under `id`.
     pub(crate) fn target<'a>(&'a self, id: &'a str) -> RouteTarget<'a> {
         match self {
-            Self::Object => RouteTarget::Object(id),
+            Self::Object => RouteTarget::Object(id, &[]),
             Self::Agent(agent) => RouteTarget::Agent(&agent.agent_id),
             Self::Outage(outage) if outage.scope == OutageScope::Disk => RouteTarget::Warning(None),
             Self::Outage(outage) => RouteTarget::Outage(outage.scope.application_id()),

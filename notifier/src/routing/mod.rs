@@ -2,7 +2,7 @@
 
 use std::{fmt, str::FromStr, sync::Arc};
 
-use common::schema::{ObjectState, Severity, UNDETERMINED};
+use common::schema::{Fields, ObjectState, Severity, UNDETERMINED};
 use lettre::{address::AddressError, message::Mailbox};
 use url::{Position, Url};
 use uuid::Uuid;
@@ -33,7 +33,8 @@ const ONE_AT_A_TIME: &str =
 /// What routes are selected for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RouteTarget<'a> {
-    Object(&'a str),
+    /// An object with its id and its fields. These can change, and a route needs to match only one version of them.
+    Object(&'a str, &'a [Fields]),
     Agent(&'a str),
     /// An outage of this application, or of all applications.
     Outage(Option<&'a str>),
@@ -45,7 +46,15 @@ impl<'a> RouteTarget<'a> {
     /// Reads an id that was stored or comes from outside; see [`AGENT_PREFIX`].
     pub(crate) fn parse(id: &'a str) -> Self {
         id.strip_prefix(AGENT_PREFIX)
-            .map_or(Self::Object(id), Self::Agent)
+            .map_or(Self::Object(id, &[]), Self::Agent)
+    }
+
+    /// Gives an object these versions of its fields. Other targets have none.
+    pub(crate) fn with_fields(self, fields: &'a [Fields]) -> Self {
+        match self {
+            Self::Object(id, _) => Self::Object(id, fields),
+            other => other,
+        }
     }
 }
 

@@ -22,6 +22,8 @@ use crate::config::with_scheme;
 
 /// Timeout of a request to a notifier.
 const NOTIFIER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a request for the routes of an object waits for its state.
+const STATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// GET /v1/notices: the answer of the active notifier.
 pub(super) async fn notices(
@@ -47,9 +49,21 @@ pub(super) async fn routes(
 ) -> ApiResult<Json<Value>> {
     let Params(about) =
         about.map_err(|_| Problem::bad_request("name the object: ?object=shop.example.com"))?;
-    let object: String = form_urlencoded::byte_serialize(about.object.as_bytes()).collect();
-    let path = format!("/v1/notices/routes?object={object}");
-    ask(&context, &path, |_| true).await
+    let fields = fields_as_json(&context, &about.object).await;
+    let query = form_urlencoded::Serializer::new(String::new())
+        .append_pair("object", &about.object)
+        .extend_pairs(fields.map(|json| ("fields", json)))
+        .finish();
+    ask(&context, &format!("/v1/notices/routes?{query}"), |_| true).await
+}
+
+/// The fields of an object's state, by which routes can select it. `None` if they cannot be read in time, because the runbooks
+/// of the other routes are still useful.
+async fn fields_as_json(context: &ApiContext<ScenarioApp>, object_id: &str) -> Option<String> {
+    let app = context.app().ok()?;
+    let read = tokio::time::timeout(STATE_TIMEOUT, app.objects.current_state(object_id));
+    let state = read.await.ok()?.ok()??;
+    serde_json::to_string(&state.fields?).ok()
 }
 
 /// Asks one notifier after the other, until an answer `is_wanted`.

@@ -11,6 +11,7 @@ use crate::routing::routes;
 mod agents;
 mod attention;
 mod catch_up;
+mod fields;
 mod flapping;
 mod histories;
 mod incidents;

@@ -8,7 +8,7 @@ use common::process::config::{parse_toml, toml_mistake};
 use common::schema::pattern::ObjectPatterns;
 use serde::Deserialize;
 
-use super::{Route, by_address};
+use super::{Route, by_address, fields::FieldSelector};
 use crate::routing::{HttpEndpoint, Receiver, contact::Service};
 
 /// Maximum length of a runbook or a contact, in bytes. Each object in a notice has both, and the notice must fit into a
@@ -27,6 +27,7 @@ pub(crate) struct RouteSettings {
     pub name: String,
     recipients: Vec<String>,
     pub(super) objects: Option<Vec<String>>,
+    fields: Option<toml::Table>,
     transitions: Option<Vec<String>>,
     after: Option<String>,
     severity: Option<String>,
@@ -152,11 +153,16 @@ fn build(mut raw: RouteSettings, path: &Path, errors: &mut Vec<String>) -> Route
         let compiled = ObjectPatterns::new(patterns).map_err(|e| wrong("objects", e.to_string()));
         compiled.unwrap_or_default()
     });
+    let fields = raw.fields.as_ref().map(|table| {
+        let selector = FieldSelector::parse(table).map_err(|why| wrong("fields", why));
+        selector.unwrap_or_default()
+    });
     Route {
         recipients,
         transitions,
         after_ms: i64::try_from(after.unwrap_or_default().as_millis()).unwrap_or(i64::MAX),
         objects,
+        fields,
         settings: raw,
     }
 }

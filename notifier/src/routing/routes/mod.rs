@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use common::schema::pattern::ObjectPatterns;
+use common::schema::{Fields, pattern::ObjectPatterns};
 use itertools::Itertools as _;
 
 use super::{
@@ -11,9 +11,11 @@ use super::{
     transition::TransitionPattern,
 };
 
+mod fields;
 pub(crate) mod file;
 mod unused_keys;
 
+use fields::FieldSelector;
 use file::RouteSettings;
 
 /// Recipients, with the objects and changes that they are told of.
@@ -29,6 +31,8 @@ pub(crate) struct Route {
     pub after_ms: i64,
     /// `None` for all objects.
     objects: Option<ObjectPatterns>,
+    /// `None` for objects with any fields.
+    fields: Option<FieldSelector>,
 }
 
 impl Route {
@@ -47,7 +51,21 @@ impl Route {
     /// Are the recipients told of expected agents? By default, those of all objects are, because an agent concerns all
     /// objects. Escalations are not, because a warning about an agent cannot be acknowledged.
     fn reports_agents(&self) -> bool {
-        (self.settings.agents).unwrap_or(self.objects.is_none() && self.after_ms == 0)
+        let has_all_objects = self.objects.is_none() && self.fields.is_none();
+        (self.settings.agents).unwrap_or(has_all_objects && self.after_ms == 0)
+    }
+
+    /// Does the key `objects` allow this id?
+    pub(crate) fn has_id(&self, object_id: &str) -> bool {
+        self.objects
+            .iter()
+            .all(|objects| objects.matches(object_id))
+    }
+
+    /// Does the key `fields` allow one of these `versions` of an object's fields?
+    fn has_fields(&self, versions: &[Fields]) -> bool {
+        let selector = self.fields.as_ref();
+        selector.is_none_or(|selector| versions.iter().any(|fields| selector.matches(fields)))
     }
 
     /// Are the recipients told when alarms cannot get through? Like a silent agent, that is a matter for the operators.
@@ -60,6 +78,7 @@ impl Route {
         Self {
             transitions: None,
             objects: None,
+            fields: None,
             ..self.clone()
         }
     }
@@ -176,18 +195,36 @@ impl Routes {
     /// The routes that report `target`.
     pub(crate) fn of_target(&self, target: RouteTarget<'_>) -> impl Iterator<Item = &Route> {
         let routes = match target {
-            RouteTarget::Object(_) => &self.all,
+            RouteTarget::Object(..) => &self.all,
             RouteTarget::Agent(_) => &self.of_agents,
             RouteTarget::Outage(_) => &self.of_outages,
             RouteTarget::Warning(_) => &self.of_warnings,
         };
         routes.iter().filter(move |route| match target {
-            RouteTarget::Object(id) => route.objects.iter().all(|objects| objects.matches(id)),
+            RouteTarget::Object(id, fields) => route.has_id(id) && route.has_fields(fields),
             RouteTarget::Outage(Some(id)) | RouteTarget::Warning(Some(id)) => {
                 route.has_application(id)
             }
             RouteTarget::Agent(_) | RouteTarget::Outage(None) | RouteTarget::Warning(None) => true,
         })
+    }
+
+    /// Adds to `matched` the values by which a route selects these `fields`, unless that route matches already. So `matched`
+    /// gets at most one entry for each route.
+    pub(crate) fn add_matches(&self, fields: &Fields, matched: &mut Vec<Fields>) {
+        for route in self.all.iter() {
+            if let Some(selector) = &route.fields
+                && selector.matches(fields)
+                && !route.has_fields(matched)
+            {
+                matched.push(selector.relevant_part(fields));
+            }
+        }
+    }
+
+    /// Does a route select objects by their fields?
+    pub(crate) fn select_by_fields(&self) -> bool {
+        self.all.iter().any(|route| route.fields.is_some())
     }
 
     /// The recipients that can get an alarm of some object.
@@ -213,7 +250,7 @@ impl Routes {
     /// such as `CLEAR -> UNDER_ATTACK`, without `*`. `level_of` returns the level of a verdict.
     pub(crate) fn explain(
         &self,
-        object_id: &str,
+        target: RouteTarget<'_>,
         change: &TransitionPattern,
         level_of: impl Fn(&str) -> Level,
     ) -> BTreeMap<String, Vec<String>> {
@@ -228,7 +265,7 @@ impl Routes {
             Some((_, before)) => before == Level::Alarm && route.transitions.is_none(),
         };
         let mut found: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for (to_whom, routes) in self.recipients_of(RouteTarget::parse(object_id)) {
+        for (to_whom, routes) in self.recipients_of(target) {
             let is_telling = |route: &&&Route| route.wants(from, to, level) || goes_on(route);
             let name = |route: &&Route| {
                 let (name, after) = (&route.settings.name, route.after_ms.unsigned_abs());

@@ -163,6 +163,7 @@ fn the_shipped_example_is_good() {
         names,
         [
             "shops",
+            "database team",
             "agents",
             "on call",
             "escalation",
@@ -173,7 +174,11 @@ fn the_shipped_example_is_good() {
     );
     let concerned = Routes::new(routes);
     assert_eq!(concerned.unused_keys(), [""; 0]);
-    let count = |site| concerned.recipients_of(RouteTarget::Object(site)).len();
+    let count = |site| {
+        concerned
+            .recipients_of(RouteTarget::Object(site, &[]))
+            .len()
+    };
     assert_eq!(count("eu.shop.example.com"), 7);
     assert_eq!(count("blog.example.com"), 6);
 }
@@ -211,7 +216,9 @@ fn patterns_match_a_host_name_in_any_spelling() {
     let matches = |pattern: &str, object: &str| {
         let route = format!("name = 'a'\nrecipients = ['a@example.com']\nobjects = ['{pattern}']");
         let routes = Routes::new(parse(&format!("[[routes]]\n{route}")).unwrap());
-        !routes.recipients_of(RouteTarget::Object(object)).is_empty()
+        !routes
+            .recipients_of(RouteTarget::Object(object, &[]))
+            .is_empty()
     };
     for (pattern, object, expected) in cases {
         let found = matches(pattern, object);
@@ -227,7 +234,11 @@ fn a_change_is_explained() {
             "UP" => Level::Normal,
             other => Level::named(other),
         };
-        let found = routes.explain(object, &change.parse().unwrap(), level_of);
+        let found = routes.explain(
+            RouteTarget::parse(object),
+            &change.parse().unwrap(),
+            level_of,
+        );
         let lines = found
             .iter()
             .map(|(to, by)| format!("{to}: {}", by.join(", ")));
@@ -276,7 +287,11 @@ fn a_change_is_explained() {
         ("UNDER_ATTACK -> UNDETERMINED", true),
         ("CLEAR -> UNDETERMINED", false),
     ] {
-        let found = routes.explain("shop", &change.parse().unwrap(), Level::named);
+        let found = routes.explain(
+            RouteTarget::parse("shop"),
+            &change.parse().unwrap(),
+            Level::named,
+        );
         let names: Vec<&String> = found.values().flatten().collect();
         let expected = "head (only if nobody acknowledges it within 15m)";
         assert_eq!(
@@ -331,7 +346,7 @@ fn teams_that_share_the_url_of_a_pager_are_paged_with_their_own_keys() {
     assert_eq!(routes.contacts().count(), 2);
     for (object, key) in teams {
         let to = routes
-            .recipients_of(RouteTarget::Object(object))
+            .recipients_of(RouteTarget::Object(object, &[]))
             .into_keys()
             .exactly_one()
             .unwrap();
@@ -360,4 +375,28 @@ fn a_misplaced_url_gets_one_error_that_does_not_show_it() {
             "{errors:?}"
         );
     }
+}
+
+#[test]
+fn a_route_with_fields_needs_all_of_them_and_is_not_for_operators() {
+    let text = "[[routes]]\nname = 'a'\nrecipients = ['a@example.com']\nfields = { team = ['shop', 'blog'], port = 443 }";
+    let routes = Routes::new(parse(text).unwrap());
+    let has = |target: RouteTarget<'_>| routes.of_target(target).next().is_some();
+    for (team, port, expected) in [
+        ("blog", 443, true),
+        ("blog", 80, false),
+        ("data", 443, false),
+    ] {
+        let fields = [Fields::new().with("team", team).with("port", port)];
+        assert_eq!(
+            has(RouteTarget::Object("web", &fields)),
+            expected,
+            "{team} {port}"
+        );
+    }
+    assert!(!has(RouteTarget::Object("web", &[])));
+    assert!(!has(RouteTarget::Outage(None)) && !has(RouteTarget::Agent("edge")));
+
+    let routes = Routes::new(parse(&format!("{text}\noutages = true")).unwrap());
+    assert_eq!(routes.of_target(RouteTarget::Outage(None)).count(), 1);
 }

@@ -171,6 +171,11 @@ fn unused_selectors(route: &Route) -> Vec<String> {
             "{other} has no effect, because {empty} is empty: remove one of them"
         ));
     }
+    if route.fields.is_some() {
+        mistakes.push(format!(
+            "fields has no effect, because {empty} is empty: remove one of them"
+        ));
+    }
     if route.after_ms > 0 && settings.outages == Some(true) && !route.reports_agents() {
         mistakes
             .push("after has no effect, because outages are never delayed: remove it".to_owned());

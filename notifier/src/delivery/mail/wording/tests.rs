@@ -154,3 +154,21 @@ fn a_text_that_the_html_includes_is_escaped_once() {
         assert!(wording.text.starts_with("<cards>"), "{}", wording.text);
     }
 }
+
+#[test]
+fn the_built_in_mail_says_how_to_release_a_held_alarm() {
+    let mut held = state();
+    held.why = Some(format!(
+        "UNDER_ATTACK {}",
+        common::schema::ObjectState::HELD
+    ));
+    for (states, expected) in [
+        (vec![held.clone()], "choose Release on its page"),
+        (vec![held, state()], "Held alarms stay until"),
+    ] {
+        let mail = written(&[], &notice(states));
+        for part in [mail.text, mail.html.unwrap()] {
+            assert!(part.contains(expected), "{part}");
+        }
+    }
+}
