@@ -12,7 +12,7 @@ const ACTS = {
   silence: { label: "Silence", done: "silenced", what: "silence", set: "SILENCE", clear: "CLEAR_SILENCE", end: "1h" },
   override: { label: "Override", done: "set", what: "override", set: "SET_STATE", clear: "CLEAR_OVERRIDE", end: "1h" },
 };
-/** A release is an override whose verdict and end the page chooses. */
+/** A release is an override whose verdict and end the page chooses. For a held alarm, the service keeps no override. */
 const CHOICES = { release: { ...ACTS.override, label: "Release", done: "released", end: "" }, ...ACTS };
 export const ENDS = { "15m": "for 15 min", "1h": "for 1 h", "2h": "for 2 h", "8h": "for 8 h", "1d": "for 1 day", "7d": "for 7 days" };
 
@@ -174,7 +174,8 @@ async function undo(kind, written, by) {
 
 /**
  * Does the same with several objects. `act` is a key of `CHOICES`, or `end` to end their `fields.what`. Objects that are
- * already acknowledged are skipped when acknowledging, unless `fields.replaces` is set.
+ * already acknowledged are skipped when acknowledging, unless `fields.replaces` is set. With `fields.isHeld`, a release
+ * ends held alarms instead of bans, which cannot be undone.
  *
  * Returns the ids that did not fail; null if the operator did not give a name.
  */
@@ -183,14 +184,15 @@ export async function perform(ids, act, fields = {}) {
   if (by === undefined) return null;
   const isEnd = act === "end";
   const kind = CHOICES[act] ?? Object.values(ACTS).find(({ what }) => what === fields.what);
+  const endsHold = act === "release" && fields.isHeld;
   const order = isEnd ? { action: kind.clear, operator: by } : {
     action: kind.set, operator: by, note: fields.note || null, expires_in: fields.end || null, take_over: fields.replaces,
-    verdict: act === "override" ? fields.verdict : null,
+    verdict: act === "override" ? fields.verdict : endsHold ? verdictsOf.normal : null,
   };
   const idle = ids.filter((id) => !attempts.get(id)?.isBusy);
   for (const id of idle) attempts.set(id, { isBusy: true });
   operator.changed();
-  const results = await (act === "release" ? release : send)(idle, order);
+  const results = await (act === "release" && !endsHold ? release : send)(idle, order);
   const what = { override: `Set to ${words(fields.verdict)}`, end: `End the ${fields.what}` }[act] ?? kind.label;
   for (const { id, error, isUncertain } of results) {
     if (error) attempts.set(id, { what, error, isUncertain, repeat: () => perform([id], act, fields) });
@@ -203,7 +205,7 @@ export async function perform(ids, act, fields = {}) {
     written.length > 0 && (isEnd ? `✓ ${count(written.length, kind.what)} ended` : `✓ ${count(written.length, "object")} ${kind.done}`),
     skipped > 0 && `${count(skipped, "object")} skipped: already ${kind.done}`,
   ].filter(Boolean).join(", ");
-  tell(text, results, written.length ? () => undo(kind, written, by) : null);
+  tell(text, results, written.length && !endsHold ? () => undo(kind, written, by) : null);
   return handled.map(({ id }) => id);
 }
 
@@ -229,6 +231,9 @@ export class Form {
   isRoutine = false;
   /** Has one of them an incident? The owner sets this, too. */
   hasIncident = false;
+  /** Have all of them, and has one of them, a held alarm? The owner sets these, too. */
+  isHeld = false;
+  hasHeld = false;
   #dismisses = false;
 
   /**
@@ -277,14 +282,15 @@ export class Form {
   /** Shows the current number of objects, and why the last attempt has failed. */
   render() {
     const { summary } = this.#page;
-    const offered = { release: this.isRoutine, acknowledge: !this.isRoutine && (!summary || canAlarm(summary.severities)), silence: true, override: true };
+    const offered = { release: this.isRoutine || this.isHeld, acknowledge: !this.isRoutine && (!summary || canAlarm(summary.severities)), silence: true, override: true };
     for (const [act, label] of this.#labels) label.hidden = !offered[act];
-    const act = offered[this.#wanted] ? this.#wanted : Object.keys(offered).find((one) => offered[one]);
+    // The release of a held alarm cannot be undone, so it is never the default.
+    const act = offered[this.#wanted] ? this.#wanted : Object.keys(offered).find((one) => offered[one] && !(one === "release" && this.isHeld));
     const verdicts = Object.entries(this.#page.summary?.severities ?? {}).filter(([, severity]) => severity);
     const chosen = this.verdict.value;
     fill(this.verdict, verdicts.map(([verdict]) => h("option", { value: verdict }, words(verdict))));
     if (chosen) this.verdict.value = chosen;
-    const dismisses = act === "override" && this.hasIncident && summary?.severities[this.verdict.value] === "NORMAL";
+    const dismisses = act === "override" && this.hasIncident && !this.hasHeld && summary?.severities[this.verdict.value] === "NORMAL";
     const isChanged = act !== this.#act || dismisses !== this.#dismisses;
     this.#dismisses = dismisses;
     if (isChanged) this.#show(act);
@@ -310,11 +316,12 @@ export class Form {
     if (this.#isBusy) return;
     const ids = this.#ids();
     const note = this.note.value.trim();
-    const fields = { note, end: this.end.value, verdict: this.verdict.value, replaces: this.#replaces };
+    const fields = { note, end: this.end.value, verdict: this.verdict.value, replaces: this.#replaces, isHeld: this.isHeld };
     this.#isBusy = true;
     const handled = await perform(ids, this.#act, fields);
     this.#isBusy = false;
     if (handled) {
+      if (fields.isHeld && this.#wanted === "release") this.#wanted = null;
       this.onDone?.(handled);
       if (handled.length === ids.length && this.note.value.trim() === note) this.note.value = "";
     }

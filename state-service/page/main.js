@@ -233,6 +233,8 @@ function draw() {
   if (!isInUse) return;
   const selected = list.all.filter((row) => list.selected.has(row.id));
   selection.isRoutine = selected.length > 0 && selected.every((row) => summary.routine.includes(row.verdict));
+  selection.isHeld = selected.length > 0 && selected.every((row) => row.isHeld);
+  selection.hasHeld = selected.some((row) => row.isHeld);
   selection.hasIncident = selected.some((row) => row.incident);
   selection.render();
   const withOwnSilence = (row) => (isFromPattern(row.silence, page.silences.value?.patterns) ? { ...row, silence: null } : row);

@@ -11,7 +11,7 @@ import {
 } from "./show.js";
 import { describeSilence, isFromPattern } from "./silences.js";
 import { Story, steps } from "./story.js";
-import { isFromSilentAgent, isUnwatched } from "./votes.js";
+import { isFromSilentAgent, isHeld, isUnwatched } from "./votes.js";
 import { row } from "./watch.js";
 
 const READ_MS = 1_000;
@@ -232,6 +232,7 @@ export class ObjectView {
   render() {
     const state = this.#state;
     this.form.isRoutine = shade(state?.verdict) === "ROUTINE";
+    this.form.isHeld = this.form.hasHeld = isHeld(state ?? {});
     this.form.hasIncident = Boolean(state?.incident);
     this.form.render();
     const close = h("a", { class: "close", href: `#/${this.#page.query()}`, "aria-label": "Close", title: "Close  Esc" }, "✕");
@@ -267,6 +268,7 @@ export class ObjectView {
       h("p", { class: "verdict" }, badge(isUnwatched(state) ? null : shade(state.verdict, state.severity), h("b", {}, words(state.verdict))),
         ` for ${ago(since)}, since `, time(since, "second"), isUnwatched(state) && ", but its agents are silent"),
       h("p", { class: "warn" }, WARNINGS[condition]?.(words(alarm))),
+      isHeld(state) && h("p", {}, "The alarm is held. To end it, choose Release below. After that, only new findings raise it again."),
       h("dl", { class: "figures" },
         ban?.kind && figure("Reason", h("bdi", { translate: "no" }, ban.kind)),
         ban && figure("Ends", ban.until_ms ? [time(ban.until_ms, "minute"), h("small", {}, ` in ${duration(ban.until_ms - clock.now())}`)] : "never"),

@@ -34,6 +34,7 @@ function rate({ rate, peak }) {
 function agents(row) {
   if (row.condition === "silent") return "silent";
   if (row.condition === "overruled") return `${row.dissenting || "most"} against`;
+  if (row.isHeld && !row.votes) return "expired";
   if (row.basis === "NO_QUORUM") return row.votes ? `only ${row.votes}` : "silent";
   if (row.basis === "TIE") return `tie of ${row.votes}`;
   return row.agreeing === null ? count(row.votes, "vote") : `${row.agreeing} of ${row.votes}`;
@@ -63,6 +64,7 @@ function taken(row) {
     parts.push(button("Acknowledge", idText(row.id), () => perform([row.id], "acknowledge")));
   }
   const tag = ({ note }, ...text) => h("span", { class: "tag", title: note }, ...text);
+  if (row.isHeld) parts.push(tag({ note: "It stays until an operator releases it" }, "held"));
   if (override) parts.push(tag(override, "set by ", h("bdi", { translate: "no" }, override.operator ?? "an operator")));
   if (silence) parts.push(tag(silence, "silent until ", time(silence.expires_at_ms, "minute")));
   return parts;

@@ -19,6 +19,7 @@ const STEPS = {
   TOLD: ({ recipient, news }) => [name(recipient), ` was notified: ${news}`],
   ENDED: () => "the alarm ended",
   OVER: () => "the incident was over",
+  RELEASED: ({ operator }) => [name(operator), " released the alarm"],
   DELETED: ({ operator }) => [name(operator), " deleted the object"],
 };
 

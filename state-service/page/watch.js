@@ -1,7 +1,7 @@
 // Follows GET /v1/watch: holds a row for each object with a watched verdict, and knows whether the page is live.
 
 import { agreeing, api, clock, looks, parse } from "./show.js";
-import { chipsOf } from "./votes.js";
+import { chipsOf, isHeld } from "./votes.js";
 
 /** Without news for this time, the page is not live. The service sends news every 2 s. */
 const SILENCE_MS = 4_800;
@@ -52,6 +52,7 @@ export function row(state, severities, overruled) {
     condition,
     alarm,
     incident,
+    isHeld: isHeld(state),
     basis: state.basis,
     version: state.version,
     since: (condition && incident?.began_ms) || (state.verdict_since_ms ?? state.since_ms),

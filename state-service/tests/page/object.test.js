@@ -5,6 +5,7 @@ import { answers, pass } from "./browser.js";
 import { explanation, measurement, openChecks, outlook, runbook } from "../../page/object.js";
 import { clock } from "../../page/show.js";
 import { Story, steps } from "../../page/story.js";
+import { isHeld } from "../../page/votes.js";
 
 test("the outlook counts the present agents, or else further ones", () => {
   const votes = Array.from({ length: 7 }, (_, n) => ({ verdict: n ? "UNDER_ATTACK" : "CLEAR", weight: 1 }));
@@ -63,4 +64,10 @@ test("the explanation says the count once, in the scenario's words if it has som
   assert.equal(explanation(state), "2 of 2 agents say so.");
   assert.equal(explanation({ ...state, why }), `${why}.`);
   assert.equal(explanation({ ...state, why, basis: "OVERRIDE" }), `An operator decides, not the votes: ${why}.`);
+});
+
+test("a held alarm is recognised by the first clause of its reason", () => {
+  const held = "COMPROMISED is held until an operator releases it";
+  const reasons = [held, `${held}; 2 votes for COMPROMISED, 2 needed`, `not counted: a; ${held}`, "released by ann", null];
+  assert.deepEqual(reasons.map((why) => isHeld({ why })), [true, true, false, false, false]);
 });
