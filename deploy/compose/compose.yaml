@@ -22,7 +22,11 @@ x-program: &program
   working_dir: /config
   extra_hosts: ["host.docker.internal:host-gateway"]
 
+# up.sh disables a server that the team's own replaces.
+x-server: &server { condition: service_started, required: false }
+
 x-environment: &environment
+  # If .env has other addresses, up.sh writes them to compose.override.yaml.
   KAFKA_BOOTSTRAP: kafka:19092
   SCHEMA_REGISTRY_URL: http://registry:8080/apis/ccompat/v7
   # Docker can give its own proxy to the containers.
@@ -48,7 +52,7 @@ services:
       SMTP_REFRESH_TOKEN: ""
     # Each instance claims a folder of its own in the volume `state`.
     volumes: ["state:/var/lib/shared-state", "generated:/etc/shared-state:ro", "./config:/config:ro,z"]
-    depends_on: [kafka, registry]
+    depends_on: { kafka: *server, registry: *server }
     deploy: { replicas: "${INSTANCES:-2}" }
     stop_grace_period: 30s
 
@@ -103,11 +107,14 @@ services:
     <<: *service
     extends: { file: servers.yaml, service: registry }
     build: { <<: *build, target: registry }
-    depends_on: [kafka]
+    depends_on: { kafka: *server }
     cpu_shares: 8192
 
 volumes:
-  # All data. The other two volumes can be made again: `state` from Kafka, and `generated` by up.sh.
+  # All data, unless the team has its own Kafka.
   kafka:
+  # Only for the registry beside the team's own Kafka.
+  schemas:
+  # These can be made again: `state` from Kafka, and `generated` by up.sh.
   state:
   generated:

@@ -7,17 +7,18 @@ say() { printf 'up.sh: %s\n' "$*" >&2; }
 die() { say "$*"; exit 2; }
 random() { od -An -N"$1" -tx1 /dev/urandom | tr -d ' \n'; }
 
-skips_test='' backup='' skip_reports='' take_over=''
+skips_test='' backup='' skip_reports='' take_over='' changes_servers=''
 while [ $# != 0 ]; do
   case $1 in
     --no-test-mail) skips_test=1 ;;
     --take-over) take_over=1 ;;
+    --change-servers) changes_servers=1 ;;
     --skip-reports) skip_reports=$1 ;;
     --restore)
       [ -f "${2:-}" ] || { say "--restore needs a file that \`state-service export\` has written"; exit 2; }
       backup=$(cd "$(dirname "$2")" && pwd)/$(basename "$2")
       shift ;;
-    *) say "usage: ./up.sh [--no-test-mail] [--restore FILE [--skip-reports]] [--take-over]"; exit 2 ;;
+    *) say "usage: ./up.sh [--no-test-mail] [--restore FILE [--skip-reports]] [--take-over] [--change-servers]"; exit 2 ;;
   esac
   shift
 done
@@ -130,15 +131,15 @@ done < <(list_containers --format '{{.Label "com.docker.compose.project.working_
 
 say "building or pulling the images; the first time, this is slow"
 # Each image is built alone: parallel builds can miss BuildKit's cache, compile twice, and give an unchanged service a new image.
-# The scenarios follow below, because compose.override.yaml still has those of the last run.
-built_first=(setup kafka registry api notifier)
+# The scenarios and the servers follow below, because compose.override.yaml still has those of the last run.
+built_first=(setup api notifier)
 for service in "${built_first[@]}"; do docker compose --profile setup build "$service"; done
 
 export COMPOSE_IGNORE_ORPHANS=true
 descriptions=$(each_own_program validate_own_program) || exit 2
 configured=$(docker compose run --rm -T -e "SETUP_FOLDER=$(pwd -P)" -e "SETUP_IS_OWNER=$is_own" -e "SETUP_RESTORES=$backup" \
   -e "SETUP_HAS_OVERRIDE=$has_own_override" -e "SETUP_SKIPS_TEST=$skips_test" -e "SETUP_OWN_PROGRAMS=$descriptions" \
-  setup configure /etc/shared-state "$names" <"${backup:-/dev/null}") || die "nothing was started or changed"
+  -e "SETUP_CHANGES_SERVERS=$changes_servers" setup configure /etc/shared-state "$names" <"${backup:-/dev/null}") || die "nothing was started or changed"
 plan=$(sed -n 1p <<<"$configured") services=$(sed 1d <<<"$configured")
 if [ -n "$services" ]; then
   printf '%s\n' "$heading" "$services" >$override
@@ -173,7 +174,7 @@ while read -r -a step; do
   }
   steps=$(sed 1d <<<"$steps")
 done <<<"$steps"
-stop_syncing_heartbeats
+if grep -qx kafka <<<"$all_services"; then stop_syncing_heartbeats; fi
 # Each upgrade leaves the images of the release before.
 docker image prune --force --filter "label=com.docker.compose.project=$project" >/dev/null || true
 say "ready at http://$(docker compose port api 8080); log in with ADMIN_USER and ADMIN_PASSWORD of .env"

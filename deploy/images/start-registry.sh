@@ -2,6 +2,10 @@
 # Starts Apicurio when Kafka listens, because Docker ignores `depends_on` after a reboot. Without Kafka at its start, Apicurio may
 # keep running without its schemas, and answer as an empty registry.
 set -u
+registry=(/opt/java/bin/java -Dquarkus.http.host=0.0.0.0 -jar /opt/registry/quarkus-run.jar)
+# Beside a team's own Kafka, the schemas are in a file.
+if [ "${APICURIO_STORAGE_KIND:-}" = sql ]; then exec "${registry[@]}"; fi
+
 kafka=${APICURIO_KAFKASQL_BOOTSTRAP_SERVERS:?}
 kafka_listens() { (: <"/dev/tcp/${kafka/://}") 2>/dev/null; }
 
@@ -13,4 +17,4 @@ until http-ok 9000 /health/ready 2>/dev/null; do
   kafka_listens || { echo "Kafka has stopped, starting again" >&2 && kill -KILL $$; }
   sleep 1
 done &
-exec /opt/java/bin/java -Dquarkus.http.host=0.0.0.0 -jar /opt/registry/quarkus-run.jar
+exec "${registry[@]}"

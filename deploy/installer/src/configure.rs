@@ -8,6 +8,7 @@
 //! | `SETUP_FOLDER` | its own folder |
 //! | `SETUP_IS_OWNER` | if it knows that the installation belongs to that folder |
 //! | `SETUP_RESTORES` | if the standard input is a backup |
+//! | `SETUP_CHANGES_SERVERS` | for `--change-servers` |
 //! | `SETUP_HAS_OVERRIDE` | if the user has written a `compose.override.yaml` |
 //! | `SETUP_SKIPS_TEST` | for `--no-test-mail` |
 //! | `SETUP_OWN_PROGRAMS` | a line for each own program: the prefix of its variables, and its output of `validate --json` |
@@ -28,15 +29,17 @@ use crate::{
     env_file::Variables,
     installation::{self, Description, Files, Installation, Plan, environment_of, prefix_of, text},
     own_program::OwnProgram,
+    servers::{self, Servers},
 };
 
 /// The files that are written, each after those that it names.
-const GENERATED: [&str; 6] = [
+const GENERATED: [&str; 7] = [
     "instances.token",
     "access.toml",
     "notifier.toml",
     "upstreams.conf",
     "owner",
+    servers::NOTE,
     "tested",
 ];
 const BCRYPT_COST: u32 = 10;
@@ -68,11 +71,16 @@ pub(crate) fn run(generated: &Path, names: &str, config: &Files) -> Result<Strin
     if !is_set("SETUP_IS_OWNER") {
         installation::check_owner(&variables, &previous, &folder)?;
     }
+    let servers = Servers::of(&variables);
+    if !is_set("SETUP_CHANGES_SERVERS") {
+        servers.check_unchanged(&previous)?;
+    }
     let draft = Draft {
         folder: TempDir::new()?,
         variables: &variables,
     };
     draft.write("owner", &(folder + "\n"))?;
+    draft.write(servers::NOTE, &serde_json::to_string(&servers)?)?;
     draft.write_logins(&previous)?;
     let installation = Installation::new(variables.clone(), |entry| draft.describe(entry))?;
     draft.write("notifier.toml", &installation.notifier_settings())?;

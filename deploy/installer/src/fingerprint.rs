@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::{
     docker::DockerFacts,
     installation::{Files, Plan, refers_to, sha256, text},
-    steps::{OTHER_SERVICES, Target},
+    steps::{OTHER_SERVICES, SERVERS, Target},
 };
 
 /// The target of each service that compose knows.
@@ -28,6 +28,11 @@ pub(crate) fn targets(
         .iter()
         .map(String::as_str)
         .chain(OTHER_SERVICES)
+        .chain(
+            SERVERS
+                .into_iter()
+                .filter(|name| services.contains_key(*name)),
+        )
     {
         ensure!(
             services.contains_key(name),
@@ -108,6 +113,8 @@ mod tests {
         };
         let files = [
             ("rules.toml", ""),
+            ("falco.toml", "tables = 'inventory.toml'"),
+            ("inventory.toml", ""),
             ("routes.toml", "key = '${KEY}'\ntemplate = 'chat.j2'"),
             ("chat.j2", ""),
             ("mails/subject", ""),
@@ -116,6 +123,7 @@ mod tests {
         ];
         let variables = [
             ("SCENARIO", "rules.toml"),
+            ("SOURCE_TOPIC", "falco=falco.toml"),
             ("ROUTES", "routes.toml"),
             ("TEMPLATES", "mails"),
             ("KEY", ""),
@@ -131,7 +139,7 @@ mod tests {
         let service = json!({"environment": Value::from_iter(variables.map(edit))});
         [
             "ROUTES TEMPLATES KEY HASH TOKENS",
-            "SCENARIO KEY HASH TOKENS",
+            "SCENARIO SOURCE_TOPIC KEY HASH TOKENS",
         ]
         .map(|unused| {
             inputs(
@@ -145,7 +153,10 @@ mod tests {
     #[test]
     fn an_edit_concerns_only_the_services_that_read_it() {
         for (edits, expected) in [
-            ("rules.toml SCENARIO", [true, false]),
+            (
+                "rules.toml falco.toml inventory.toml SCENARIO",
+                [true, false],
+            ),
             (
                 "routes.toml chat.j2 mails/subject ROUTES KEY",
                 [false, true],

@@ -24,6 +24,7 @@ mod env_file;
 mod fingerprint;
 mod installation;
 mod own_program;
+mod servers;
 mod steps;
 mod values;
 

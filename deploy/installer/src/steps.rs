@@ -8,8 +8,10 @@ use crate::{
     installation::{FIRST_SERVICE, Plan},
 };
 
-/// The services besides those of the scenarios.
-pub(crate) const OTHER_SERVICES: [&str; 4] = ["kafka", "registry", "api", "notifier"];
+/// The services that each installation has, besides those of the scenarios.
+pub(crate) const OTHER_SERVICES: [&str; 2] = ["api", "notifier"];
+/// The services that compose leaves out if the team has its own.
+pub(crate) const SERVERS: [&str; 2] = ["kafka", "registry"];
 
 /// What a service should have.
 #[derive(Debug)]
@@ -81,12 +83,17 @@ pub(crate) fn plan<'p>(
     if let Some(service) = plan.restores.as_ref().filter(|_| plan.checks_backup) {
         planner.push(service, Action::CheckBackup);
     }
+    planner.leave_previous_servers();
     let interrupted = planner.interrupted_scenarios(plan);
     for service in &interrupted {
         planner.push(service, Action::BeginWork);
     }
-    planner.keep_single("kafka");
-    planner.keep_single("registry");
+    for server in SERVERS
+        .into_iter()
+        .filter(|name| targets.contains_key(*name))
+    {
+        planner.keep_single(server);
+    }
     if let Some(service) = &plan.restores {
         planner.push(service, Action::Restore);
         planner.remove(|one| one.service == *service);
@@ -128,6 +135,19 @@ impl<'p> Planner<'p> {
         });
     }
 
+    /// Instances on two clusters would each have their own state, and answer under one name. So there is no rollout from one
+    /// cluster to another. The notifier stops first, because it would report the stop as an outage.
+    fn leave_previous_servers(&mut self) {
+        self.remove(|one| one.has_other_servers && one.service == "notifier");
+        self.remove(|one| one.has_other_servers);
+        for server in SERVERS.into_iter().rev() {
+            // Its volume stays.
+            if !self.targets.contains_key(server) {
+                self.remove(|one| one.service == server);
+            }
+        }
+    }
+
     /// The running scenarios that will be down for a while, if a notifier would report that.
     fn interrupted_scenarios<'s>(&self, plan: &'s Plan) -> Vec<&'s String> {
         let running = |service: &'s str| {
@@ -137,8 +157,8 @@ impl<'p> Planner<'p> {
         if running("notifier").next().is_none() {
             return Vec::new();
         }
-        let wanted = &self.targets["kafka"].fingerprint;
-        let restarts_kafka = running("kafka").any(|one| one.fingerprint.as_ref() != Some(wanted));
+        let wanted = self.targets.get("kafka").map(|kafka| &kafka.fingerprint);
+        let restarts_kafka = running("kafka").any(|one| one.fingerprint.as_ref() != wanted);
         plan.scenarios
             .iter()
             .filter(|service| restarts_kafka || plan.restores.as_ref() == Some(service))
@@ -216,8 +236,8 @@ impl<'p> Planner<'p> {
 mod tests {
     use super::*;
 
-    /// Each container is `SERVICE:ID`. Its id says whether it is `old`, and whether it is `stopped`.
-    fn steps(wanted: &Plan, instances: usize, containers: &str) -> String {
+    /// Each container is `SERVICE:ID`. Its id says whether it is `old`, `stopped`, or `elsewhere`: on other servers.
+    fn steps(wanted: &Plan, instances: usize, servers: &[&str], containers: &str) -> String {
         let target = |name: &str| {
             let instances = if name == FIRST_SERVICE { instances } else { 1 };
             (
@@ -231,6 +251,7 @@ mod tests {
         let targets = OTHER_SERVICES
             .into_iter()
             .chain([FIRST_SERVICE])
+            .chain(servers.iter().copied())
             .map(target)
             .collect();
         let container = |(service, id): (&str, &str)| Container {
@@ -238,6 +259,7 @@ mod tests {
             service: service.replace('S', FIRST_SERVICE),
             is_running: !id.contains("stopped"),
             fingerprint: (!id.contains("old")).then(|| "NEW".to_owned()),
+            has_other_servers: id.contains("elsewhere"),
         };
         let containers = containers
             .split(' ')
@@ -274,6 +296,12 @@ mod tests {
                 1,
                 "kafka:k registry:r api:a notifier:old S:old",
             ),
+            ("a new installation on an own Kafka", 1, ""),
+            (
+                "a restore on an own Kafka, after the bundled one",
+                1,
+                "kafka:k registry:old api:a S:old-elsewhere notifier:old-elsewhere",
+            ),
         ] {
             let wanted = Plan {
                 scenarios: vec![FIRST_SERVICE.to_owned()],
@@ -283,7 +311,15 @@ mod tests {
                 ..Plan::default()
             };
             let containers = containers.replace('+', "kafka:k registry:r api:a notifier:n");
-            shown += &format!("{case}\n{}", steps(&wanted, instances, &containers));
+            let servers = if case.contains("own Kafka") {
+                &["registry"][..]
+            } else {
+                &SERVERS
+            };
+            shown += &format!(
+                "{case}\n{}",
+                steps(&wanted, instances, servers, &containers)
+            );
         }
         expect_test::expect_file!["../golden/steps.txt"].assert_eq(&shown);
     }
@@ -298,7 +334,7 @@ mod tests {
                     restores,
                     ..Plan::default()
                 };
-                let steps = steps(&wanted, 1, "kafka:old api:old notifier:old S:old");
+                let steps = steps(&wanted, 1, &SERVERS, "kafka:old api:old notifier:old S:old");
                 let (before, after) = steps.split_once("add notifier").unwrap();
                 assert!(!before.contains("notifier"), "{steps}");
                 assert!(after.contains("remove notifier old"), "{steps}");

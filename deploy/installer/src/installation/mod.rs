@@ -10,6 +10,7 @@ use sha2::{Digest as _, Sha256};
 use crate::{
     env_file::{Variables, regex},
     own_program::OwnProgram,
+    servers::Servers,
 };
 
 mod scenario;
@@ -222,10 +223,12 @@ impl Installation {
             .collect()
     }
 
-    /// What `compose.yaml` lacks; nothing for one scenario without variables of its own. JSON is valid YAML.
+    /// What `compose.yaml` lacks; nothing for the bundled servers and one scenario without variables of its own. JSON is valid YAML.
     pub(crate) fn compose_override(&self, is_name_taken: bool) -> Result<String> {
         let (first, variables) = (&self.scenarios[0].entry, &self.variables);
-        if variables.get("SCENARIO") == first
+        let servers = Servers::of(variables);
+        if servers.are_bundled()
+            && variables.get("SCENARIO") == first
             && OwnProgram::of(first).is_none()
             && scenario::own_variables(first, variables).next().is_none()
         {
@@ -237,17 +240,16 @@ impl Installation {
                 .contains("compose.override.yaml");
         ensure!(
             is_read && !is_name_taken,
-            "up.sh needs compose.override.yaml for the scenarios. Name your own file mine.yaml, and add \
+            "up.sh needs compose.override.yaml for the scenarios and the servers. Name your own file mine.yaml, and add \
              COMPOSE_FILE=compose.yaml:compose.override.yaml:mine.yaml to .env"
         );
         let services = self
             .scenarios
             .iter()
             .map(|one| (&one.service, one.compose_service(variables, &self.ids())));
-        Ok(format!(
-            "{:#}",
-            json!({"services": Value::from_iter(services)})
-        ))
+        let mut services = Value::from_iter(services);
+        servers.apply_to(&mut services);
+        Ok(format!("{:#}", json!({"services": services})))
     }
 
     /// With several scenarios, the `beginning` of a backup says which one it is for.

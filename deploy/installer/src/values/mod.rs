@@ -6,6 +6,7 @@ use crate::{
     env_file::{EnvFile, regex},
     installation::prefix_of,
     own_program::OwnProgram,
+    servers::{KAFKA, REGISTRY},
 };
 
 const SHIPPED: [&str; 5] = [
@@ -26,8 +27,10 @@ const FILE_NAMES: [&str; 7] = [
 ];
 /// The installation sets these itself.
 const RESERVED: &str = "ACCESS_FILE ADDRESS_HEADER ADVERTISE CONFIG INSTALLED_INSTANCES INSTALLED_SCENARIOS INSTANCE_ID \
-    KAFKA_BOOTSTRAP LISTEN NOTIFIER_API_URL NOTIFIER_APPLICATIONS NOTIFIER_CONFIG NOTIFIER_LISTEN NOTIFIER_SERVICE_URL NOTIFIER_URL \
-    SCHEMA_REGISTRY_URL STATE_DIR";
+    LISTEN NOTIFIER_API_URL NOTIFIER_APPLICATIONS NOTIFIER_CONFIG NOTIFIER_LISTEN NOTIFIER_SERVICE_URL NOTIFIER_URL \
+    STATE_DIR";
+/// In a container, these hosts are the container itself.
+const LOOPBACK: &str = r"(localhost|127\.[0-9.]+|\[::1\])";
 const LOGIN: &str = "[A-Za-z0-9][A-Za-z0-9._@-]*";
 
 /// Tries to read a file in `config`.
@@ -39,6 +42,7 @@ pub(crate) fn check(content: &[u8], open: &Open) -> Result<String, Vec<String>> 
     file.check_files(open);
     file.check_own_programs();
     file.check_containers();
+    file.check_servers();
     file.check_mail();
     file.check_logins();
     file.check_reserved();
@@ -130,6 +134,31 @@ impl EnvFile {
         );
     }
 
+    fn check_servers(&mut self) {
+        let broker = r" *[\]\[\w.:-]+:[0-9]+ *";
+        self.allow_valid(
+            KAFKA,
+            matching(&format!("^{broker}(,{broker})*$")),
+            "write HOST:PORT for each broker, separated by commas",
+        );
+        self.allow_valid(
+            REGISTRY,
+            matching(r"^https?://[^@\s]+$"),
+            "write a URL such as https://schemas.example.com; a login belongs in SCHEMA_REGISTRY_USER and SCHEMA_REGISTRY_PASSWORD",
+        );
+        let is_loopback = matching(&format!("(^|,|://) *{LOOPBACK}(:|/|$)"));
+        for name in [KAFKA, REGISTRY] {
+            let advice = "it names the container itself; for a server on this machine, write host.docker.internal";
+            self.allow_valid(name, |value| !is_loopback(value), advice);
+            let of_one = self.variables.0.keys();
+            for long in of_one.filter(|long| long.ends_with(&format!("__{name}"))) {
+                self.errors.push(format!(
+                    "{long} is wrong: all scenarios share their servers, so write {name}"
+                ));
+            }
+        }
+    }
+
     fn check_mail(&mut self) {
         let variables = self.variables.clone();
         let (has_routes, has_recipients) = (
@@ -154,7 +183,7 @@ impl EnvFile {
             matching(r"^(smtp|smtps|smtp\+starttls)://."),
             "begin it with smtp+starttls://, smtps:// or smtp://",
         );
-        let is_loopback = matching(r"://(localhost|127\.[0-9.]+|\[::1\])(:|/|$)");
+        let is_loopback = matching(&format!("://{LOOPBACK}(:|/|$)"));
         self.allow_valid("SMTP_URL", |url| !is_loopback(url), "it names the container itself; for a mail server on this machine, write host.docker.internal");
         let sends_mail = !has_routes && !has_recipients || variables.has("SMTP_URL");
         // A login that is an address is the default sender.

@@ -71,6 +71,8 @@ fn values_that_compose_reads_as_they_look_are_accepted() {
         "SCENARIO=site-down,folder:../../../intrusion,image:example.com/bots:1",
         "SMTP_USER=a@example.com\nSMTP_PASSWORD=\nNOTIFIER_FROM=\nSMTP_TOKEN_URL=https://login.example.com/token",
         "PUBLISH_AT=[::]:80",
+        "KAFKA_BOOTSTRAP=kafka-1.example.com:9093, [2001:db8::1]:9093\nKAFKA_SETTINGS='sasl.username=a;sasl.password=s3cret'",
+        "KAFKA_BOOTSTRAP=\nSCHEMA_REGISTRY_URL=https://schemas.example.com/apis/ccompat/v7",
         "NOTIFIER_TO=\nNOTIFIER_ROUTES=mine.toml",
         "NOTIFIER_TO=webhook+https://chat.example.com/a\nSMTP_URL=\nNOTIFIER_FROM=",
     ] {
@@ -112,6 +114,20 @@ fn a_wrong_value_is_named() {
         ("SCENARIO=private.toml", "group 10001"),
         ("SCENARIO=folder:..", "SCENARIO is wrong"),
         ("SMTP_CLIENT_SECRET_FILE=private.toml", "group 10001"),
+        ("KAFKA_BOOTSTRAP=kafka.example.com", "write HOST:PORT"),
+        (
+            "KAFKA_BOOTSTRAP=a:9092,localhost:9092",
+            "host.docker.internal",
+        ),
+        (
+            "SCHEMA_REGISTRY_URL=http://127.0.0.1:8081",
+            "host.docker.internal",
+        ),
+        (
+            "SCHEMA_REGISTRY_URL=https://a:s3cret@b",
+            "SCHEMA_REGISTRY_PASSWORD",
+        ),
+        ("SITE_DOWN__KAFKA_BOOTSTRAP=a:9092", "share their servers"),
         ("INSTANCES=0", "INSTANCES is wrong"),
         ("SCENARIO=,", "SCENARIO is wrong"),
         ("SITE_DOWN__LISTEN=[::]:1", "is set by the installation"),
