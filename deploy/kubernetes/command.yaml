@@ -55,11 +55,14 @@ spec:
               volumeMounts:
                 - { name: exports, mountPath: /var/lib/shared-state }
                 - { name: shared-state-files, mountPath: /files, readOnly: true }
+                - { name: config, mountPath: /config, readOnly: true }
           volumes:
             - name: exports
               persistentVolumeClaim: { claimName: exports }
             - name: shared-state-files
               secret: { secretName: shared-state-files, defaultMode: 0440 }
+            - name: config
+              configMap: { name: shared-state-config }
 ---
 # Backups, and the copy of the state that a command saves before it replaces the state. This must outlive the pod.
 apiVersion: v1

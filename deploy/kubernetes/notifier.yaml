@@ -56,11 +56,14 @@ spec:
             # A command for tokens may keep a cache in its home.
             - { name: home, mountPath: /var/lib/shared-state }
             - { name: shared-state-files, mountPath: /files, readOnly: true }
+            - { name: config, mountPath: /config, readOnly: true }
       volumes:
         - name: home
           emptyDir: { sizeLimit: 64Mi }
         - name: shared-state-files
           secret: { secretName: shared-state-files, defaultMode: 0440 }
+        - name: config
+          configMap: { name: shared-state-config }
 ---
 # A name for each pod, also for those that are not ready.
 apiVersion: v1

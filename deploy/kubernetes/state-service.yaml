@@ -71,9 +71,12 @@ spec:
           volumeMounts:
             - { name: state, mountPath: /var/lib/shared-state }
             - { name: shared-state-files, mountPath: /files, readOnly: true }
+            - { name: config, mountPath: /config, readOnly: true }
       volumes:
         - name: shared-state-files
           secret: { secretName: shared-state-files, defaultMode: 0440 }
+        - name: config
+          configMap: { name: shared-state-config }
   volumeClaimTemplates:
     - metadata: { name: state }
       spec:

@@ -11,7 +11,7 @@ apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 patches:
   # Kubernetes does not check the certificate in probes.
-  - target: { kind: StatefulSet }
+  - target: { kind: StatefulSet, name: state-service|notifier }
     patch: |-
       - { op: add, path: /spec/template/spec/containers/0/livenessProbe/httpGet/scheme, value: HTTPS }
       - { op: add, path: /spec/template/spec/containers/0/readinessProbe/httpGet/scheme, value: HTTPS }

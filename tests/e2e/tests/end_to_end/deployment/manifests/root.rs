@@ -111,7 +111,8 @@ impl Root {
         if value.starts_with('/') {
             return self.path(value).display().to_string();
         }
-        value.to_owned()
+        // A path can also follow a name, as in `SOURCE_TOPIC`.
+        value.replace("=/", &format!("={}/", self.folder.display()))
     }
 }
 

@@ -16,7 +16,7 @@ impl Manifests {
     pub(super) async fn edited(copy: &Path, edits: &[(&str, String)]) -> Result<Self> {
         let mut cp = Command::new("cp");
         cp.arg("-R")
-            .arg(project_path("deploy/kubernetes"))
+            .arg(project_path("deploy/kubernetes/."))
             .arg(copy);
         ensure!(cp.status().await?.success());
         let file = copy.join("kustomization.yaml");

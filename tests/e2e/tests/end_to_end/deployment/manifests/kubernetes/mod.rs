@@ -1,7 +1,10 @@
 //! Renders each variant of `deploy/kubernetes`, and runs its pods as local processes. Limits of memory and the image's
 //! user are not applied.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context as _, Result, ensure};
 use e2e::{Application, TIMEOUT, api::client_builder, eventually, run_test, until};
@@ -17,7 +20,7 @@ use test_servers::{MailCatcher, MailOptions, tls::Certificate};
 use self::{
     cluster::Cluster,
     manifests::{Manifests, items, selects, text},
-    pod::{Container, claims, secret_folder},
+    pod::{Container, Pod, claims, secret_folder},
     proxy::{Backend, Proxy},
 };
 use super::{
@@ -33,6 +36,7 @@ mod proxy;
 const INSTANCES: [&str; 3] = ["state-service-0", "state-service-1", "state-service-2"];
 const NOTIFIERS: [&str; 2] = ["notifier-0", "notifier-1"];
 const SECRET: &str = "shared-state-files";
+const COMPONENTS: &str = "# components: [https, registry]";
 const TOKEN: &str = "token-of-the-test";
 
 /// What an operator sets in `kustomization.yaml`, and how clients then reach the service.
@@ -69,6 +73,11 @@ impl Setup {
     }
 
     async fn apply<'a>(&self, app: &'a Application) -> Result<Cluster<'a>> {
+        Cluster::new(app, self.render(app, Vec::new()).await?).await
+    }
+
+    /// `own` has further edits of `kustomization.yaml`.
+    async fn render(&self, app: &Application, own: Vec<(&str, String)>) -> Result<Manifests> {
         let mut edits = vec![
             ("kafka.kafka:9092", app.bootstrap().to_owned()),
             (
@@ -80,15 +89,15 @@ impl Setup {
         let mut variables = Vec::from(TEST_SETTINGS);
         variables.push(("APPLICATION_ID", app.id()));
         if self.scheme == "https" {
-            edits.push(("# components:", "components:".to_owned()));
+            edits.push((COMPONENTS, "components: [https]".to_owned()));
         }
         let mut literals = "literals:".to_owned();
         for (name, value) in variables {
             literals += &format!("\n      - {name}={value}");
         }
         edits.push(("literals:", literals));
-        let manifests = Manifests::edited(&app.folder().join("manifests"), &edits).await?;
-        Cluster::new(app, manifests).await
+        edits.extend(own);
+        Manifests::edited(&manifests_folder(app), &edits).await
     }
 
     fn endpoint(&self, address: &str) -> Endpoint {
@@ -105,6 +114,10 @@ impl Setup {
     fn instance(&self, cluster: &Cluster<'_>, pod: &str) -> Result<Endpoint> {
         Ok(self.endpoint(&cluster.resolve(&format!("{pod}.state-service-pods:8080"))?))
     }
+}
+
+fn manifests_folder(app: &Application) -> PathBuf {
+    app.folder().join("manifests")
 }
 
 fn logged_in() -> Result<ClientBuilder> {
@@ -288,6 +301,56 @@ async fn the_service_stores_reports_while_all_pods_wait_for_the_registry() -> Re
         Ok(())
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_pods_read_a_source_topic_with_files_from_the_config_map() -> Result<()> {
+    run_test("kubernetes-sensors", async |app| {
+        let files = ["hosts.toml", "suricata.toml", "inventory.toml", "routes.toml"];
+        let example = project_path("examples/sensors");
+        fs::create_dir(manifests_folder(app))?;
+        for file in files {
+            fs::copy(example.join(file), manifests_folder(app).join(file))?;
+        }
+        let (topics, source) = (app.topics()?, format!("{}-suricata", app.id()));
+        topics.create(&source, 1).await?;
+        let settings = format!(
+            "literals:\n      - SCENARIO=/config/hosts.toml\n      - SOURCE_TOPIC={source}=/config/suricata.toml"
+        );
+        let edits = vec![
+            ("files: []", format!("files: {files:?}")),
+            ("literals:", settings),
+            ("NOTIFIER_TO=on-call@example.com", "NOTIFIER_ROUTES=/config/routes.toml".to_owned()),
+        ];
+        let setup = Setup::plain(app).await?;
+        let mut cluster = Cluster::new(app, setup.render(app, edits).await?).await?;
+        cluster.start(&[INSTANCES[0], NOTIFIERS[0]]).await?;
+
+        let finding = serde_json::json!({
+            "timestamp": common::now_ms(), "event_type": "alert", "src_ip": "10.0.0.11", "dest_ip": "10.0.0.21",
+            "alert": {"severity": 1, "signature": "a shell"},
+        });
+        let finding = finding.to_string();
+        topics.produce(&source, None, Some(b"ids-1"), Some(finding.as_bytes())).await?;
+        let service = setup.service(&cluster)?;
+        service.eventually_json("/v1/objects/web-1").await?;
+        run_job(app, &cluster, "state-service export backup.jsonl").await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_registry_is_allowed_in_the_namespace_and_keeps_its_plain_probe() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let edits = [(COMPONENTS, COMPONENTS.replace("# ", ""))];
+    let manifests = Manifests::edited(folder.path(), &edits).await?;
+    let registry = manifests.get("StatefulSet", "registry")?;
+    let probe = &registry["spec"]["template"]["spec"]["containers"][0]["readinessProbe"];
+    ensure!(probe["httpGet"]["scheme"].is_null(), "{probe}");
+    let pod = Pod::new("registry-0".to_owned(), registry.clone())?;
+    let service = manifests.get("Service", "registry")?;
+    ensure!(selects(&service["spec"]["selector"], pod.labels()));
+    Ok(())
 }
 
 /// Temporary files are as large as a partition, so an `emptyDir` would fill the node's disk, or get the pod evicted.

@@ -1,6 +1,6 @@
 //! Does for a pod what the kubelet would: it provides variables and volumes, and starts the container's command.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, fs, path::PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use e2e::Application;
@@ -148,6 +148,14 @@ impl Pod {
         if let Some(secret) = volume["secret"]["secretName"].as_str() {
             let folder = secret_folder(app, secret);
             ensure!(folder.is_dir(), "no Secret {secret}");
+            return Ok(folder);
+        }
+        if let Some(map) = volume["configMap"]["name"].as_str() {
+            let folder = tempfile::tempdir_in(app.folder())?.keep();
+            let files = manifests.get("ConfigMap", map)?["data"].as_object();
+            for (file, content) in files.into_iter().flatten() {
+                fs::write(folder.join(file), text(content))?;
+            }
             return Ok(folder);
         }
         ensure!(volume["emptyDir"].is_object(), "unknown volume: {volume}");
