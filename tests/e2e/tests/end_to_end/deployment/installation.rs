@@ -185,6 +185,38 @@ async fn scenarios_are_added_but_another_installation_is_left_alone() -> Result<
     .await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn sensors_on_an_own_kafka_are_accepted_but_a_change_of_kafka_needs_consent() -> Result<()> {
+    run_test("setup-servers", async |app| {
+        let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/sensors");
+        for file in ["hosts", "falco", "inventory"].map(|name| format!("{name}.toml")) {
+            fs::copy(format!("{example}/{file}"), app.folder().join(file))?;
+        }
+        let base = [
+            ("SETUP_SKIPS_TEST", "1"),
+            ("SMTP_URL", "smtp://mail.example.com"),
+            ("SCENARIO", "hosts.toml"),
+            ("SOURCE_TOPIC", "falco=falco.toml"),
+        ];
+        let run = async |changes: &[_]| setup(app, &[&base, changes].concat()).await;
+        run(&[]).await?.map_err(anyhow::Error::msg)?;
+
+        let own = ("KAFKA_BOOTSTRAP", "kafka.example.com:9093");
+        let said = run(&[own]).await?.err().context("the change is accepted")?;
+        ensure!(said.contains("--change-servers"), "{said}");
+        for changes in [&[own, ("SETUP_CHANGES_SERVERS", "1")][..], &[own]] {
+            let said = run(changes).await?.map_err(anyhow::Error::msg)?;
+            ensure!(
+                said.contains(r#""KAFKA_BOOTSTRAP": "kafka.example.com:9093""#),
+                "{said}"
+            );
+        }
+        ensure!(run(&[]).await?.is_err(), "the way back is accepted");
+        Ok(())
+    })
+    .await
+}
+
 /// Starts nginx with the installation's settings. Only the addresses and the folders are replaced.
 fn start_proxy(app: &Application, port: &Port, first: &str, upstreams: &str) -> Result<Process> {
     let settings = include_str!("../../../../../deploy/images/nginx.conf")

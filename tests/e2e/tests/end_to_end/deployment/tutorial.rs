@@ -96,6 +96,7 @@ fn readme_example() -> Result<Example> {
         _mail_server,
         _backtest,
         _incidents,
+        _sensors,
     ] = &blocks[..]
     else {
         bail!("the example must end with a rule file");

@@ -3,3 +3,4 @@
 mod bans;
 mod monitors;
 mod recipes;
+mod sensors;
