@@ -15,9 +15,6 @@ use crate::shape::{Level, Role, shape};
 #[derive(Debug, Clone, PartialEq)]
 pub struct Report(Vec<Value>);
 
-/// Up to this size, each whole number is exact as an `f64`.
-const MAX_EXACT_INTEGER: f64 = 9e15;
-
 impl Report {
     /// The value of a field, for a state. An empty text counts as missing. A whole number becomes an integer, so that a message
     /// shows a port as `443` and not as `443.0`.
@@ -26,12 +23,11 @@ impl Report {
         match &self.0[place] {
             Value::String(text) if !text.is_empty() => Some(hide_queries(text).into_owned().into()),
             Value::Bool(value) => Some((*value).into()),
-            Value::Number(number) => Some(match number.as_f64()? {
-                whole if whole.fract() == 0.0 && whole.abs() < MAX_EXACT_INTEGER => {
-                    FieldValue::Integer(whole as i64)
-                }
-                real => real.into(),
-            }),
+            Value::Number(number) => {
+                let real = number.as_f64()?;
+                let whole = real.to_string().parse().map(FieldValue::Integer);
+                Some(whole.unwrap_or_else(|_| real.into()))
+            }
             _ => None,
         }
     }

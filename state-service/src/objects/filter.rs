@@ -54,7 +54,7 @@ fn contains_text(object_id: &str, text: &str) -> bool {
 
 /// The parameter `field`. The default selects all objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct StateFilter(Option<FieldFilter>);
+pub(crate) struct StateFilter(Option<Box<FieldFilter>>);
 
 impl StateFilter {
     /// The fields of a rule file are known, so a misspelt name is an error instead of an empty list.
@@ -66,7 +66,7 @@ impl StateFilter {
         let filter: FieldFilter = text.parse().map_err(malformed)?;
         let known = scenario.report_fields();
         if scenario.rule_file().is_none() || known.contains(&&*filter.name) {
-            return Ok(Self(Some(filter)));
+            return Ok(Self(Some(Box::new(filter))));
         }
         Err(malformed(match known {
             [] => "the states of this rule file have no fields".to_owned(),

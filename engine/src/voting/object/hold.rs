@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Object, checks::is_routine, verdict_at, verdict_index};
 use crate::voting::{
     scenario::{Scenario, VoteOf, VoteValue, judge::Judge},
-    votes::{Decision, Opinion, StoredValue, StoredVote, expiry},
+    votes::{Decision, Opinion, StoredValue, StoredVote, checks::AgentChecks, expiry},
 };
 
 /// Stored rows contain this type, so a change needs a new section.
@@ -96,7 +96,7 @@ impl<S: Scenario> Object<S> {
     /// Does the agent report a finding, or has it sent events that may add up to one?
     fn has_finding(&self, vote: &StoredVote<'_>) -> bool {
         let agent = self.checks.as_ref().and_then(|all| all.of(vote.agent));
-        let mut checks = agent.into_iter().flat_map(|agent| agent.checks());
+        let mut checks = agent.into_iter().flat_map(AgentChecks::checks);
         self.is_finding(vote.verdict) || checks.any(|check| check.events.is_some())
     }
 

@@ -16,11 +16,12 @@ fn without_hold() -> String {
 }
 
 fn mute(host: &mut Host, agent_id: &str) {
-    let mut command = MuteAgent::default();
-    command.key = HOST.to_owned();
-    command.agent_id = agent_id.to_owned();
-    command.issued_at_ms = host.0.now_ms();
-    host.0.command(&command);
+    host.0.command(&MuteAgent {
+        key: HOST.to_owned(),
+        agent_id: agent_id.to_owned(),
+        issued_at_ms: host.0.now_ms(),
+        ..MuteAgent::default()
+    });
 }
 
 #[test]
@@ -124,11 +125,12 @@ fn a_release_discards_checks_and_muted_findings() {
     mute(&mut host, "falco");
     host.wait(1_000);
     host.release();
-    let mut unmute = UnmuteAgent::default();
-    unmute.key = HOST.to_owned();
-    unmute.agent_id = "falco".to_owned();
-    unmute.issued_at_ms = host.0.now_ms();
-    host.0.command(&unmute);
+    host.0.command(&UnmuteAgent {
+        key: HOST.to_owned(),
+        agent_id: "falco".to_owned(),
+        issued_at_ms: host.0.now_ms(),
+        ..UnmuteAgent::default()
+    });
     host.wait(1_000);
     assert_eq!(host.state().votes, []);
 }
