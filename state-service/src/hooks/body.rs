@@ -92,7 +92,7 @@ impl Hooks {
         };
         let mut reducer = Reducer::new(mapping, request, &mut on_reduced);
         let mapped = self.votes(mapping, body, request, speakers, &mut |vote| {
-            reducer.add(vote)
+            reducer.add(vote);
         });
         reducer.finish();
         mapped
