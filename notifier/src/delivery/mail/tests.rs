@@ -267,6 +267,23 @@ fn written(notice: &Notice) -> String {
 }
 
 #[test]
+fn a_mail_about_several_objects_says_who_has_released_them() {
+    let ended = |id: &str, why: String| ObjectState {
+        object_id: id.to_owned(),
+        verdict: "CLEAR".to_owned(),
+        why: Some(why),
+        ..state()
+    };
+    let text = written(&notice(vec![
+        ended("web-1", format!("{}ann", ObjectState::RELEASED)),
+        ended("db-1", "no votes for trouble".to_owned()),
+    ]));
+    // Once in the text, and once in the HTML.
+    assert_eq!(text.matches("; released by ann").count(), 2, "{text}");
+    assert!(!text.contains("no votes for trouble"), "{text}");
+}
+
+#[test]
 fn a_storm_has_its_sum_then_the_ten_strongest_then_names() {
     let mut storm = large_storm();
     let text = written(&storm);
