@@ -23,6 +23,7 @@ use common::{
 use crate::{
     config::{Config, settings::NotifierSettings},
     delivery::{Dispatcher, SendResult, dead_letters::MAIL_REFUSED, smtp::reply::SmtpPhase},
+    field_check::KnownFields,
     leader::{comparison, journal::read_to_end, service::ServiceClient},
     policy::{
         notice::Notice,
@@ -206,7 +207,20 @@ async fn test(args: Vec<OsString>) -> Result<ExitCode> {
     if settings.watches_api_url() {
         has_passed &= test_service(&settings.config).await?;
     }
+    if routes.select_by_fields() {
+        has_passed &= test_fields(&settings, &routes).await?;
+    }
     Ok(u8::from(!has_passed).into())
+}
+
+/// Returns `false` if a route selects by an unknown field. A state service that has not started yet is no failure.
+async fn test_fields(settings: &NotifierSettings, routes: &Routes) -> Result<bool> {
+    let access = Access::read(&settings.config.access)?;
+    let known = KnownFields::ask(&settings.configs(), &access, routes).await;
+    known.failures().iter().for_each(output::complain);
+    let mistakes = known.mistakes(routes);
+    mistakes.iter().for_each(output::say);
+    Ok(mistakes.is_empty())
 }
 
 /// Returns `true` if the notifier can watch the state service.

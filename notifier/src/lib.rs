@@ -20,6 +20,7 @@
 //! | `delivery` | Turns a notice into a mail or an HTTP request, sends it, and classifies the reply. |
 //! | `leader` | Leader election, the loop of the active notifier, and its journal. |
 //! | `watchdog` | Reports outages and warnings, and calls the heartbeat URL. |
+//! | `field_check` | Finds routes that select by a field that the states do not have. |
 //! | `application` | Starts and stops the loops, the HTTP server, and the reloading of the routes. |
 
 use std::process::ExitCode;
@@ -31,6 +32,7 @@ mod application;
 pub mod commands;
 mod config;
 mod delivery;
+mod field_check;
 mod health;
 mod leader;
 pub mod metrics;

@@ -16,6 +16,7 @@ use super::{DRAIN_TIMEOUT, ProcessContext};
 use crate::{
     config::{Config, settings::NotifierSettings},
     delivery::Dispatcher,
+    field_check::warn_of_mistakes,
     health::{self, Component, Health},
     leader::{self, rate_limits::SharedRateLimits},
     metrics,
@@ -51,6 +52,8 @@ pub(crate) async fn run_all(settings: NotifierSettings, shutdown: Shutdown) -> R
         routes.clone(),
         Arc::clone(&dispatcher),
     )?;
+    let checking = warn_of_mistakes(settings.configs(), access.clone(), routes.clone());
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(checking));
     // Health checks are answered until the last mail is finished.
     let closed = Shutdown::new();
     let server = tokio::spawn(health::serve(

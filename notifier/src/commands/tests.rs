@@ -150,6 +150,42 @@ async fn the_test_fails_unless_the_service_responds_at_the_api_url() {
 }
 
 #[tokio::test]
+async fn the_test_fails_if_a_route_selects_by_an_unknown_field() {
+    use axum::{Router, http::StatusCode, routing::get};
+    let refusal = |detail: &str| {
+        let body = serde_json::json!({ "detail": detail }).to_string();
+        get(async move || (StatusCode::BAD_REQUEST, body))
+    };
+    let router = Router::new()
+        .route("/hosts/v1/objects", refusal("choose one of site, team"))
+        .route("/plain/v1/objects", refusal("the states have no fields"))
+        .route("/down/v1/objects", get(async || StatusCode::BAD_GATEWAY))
+        .fallback(async || "{}");
+    let base = crate::tests::serve(router).await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for (service, field, code) in [
+        ("hosts", "team", 0),
+        ("hosts", "taem", 1),
+        ("plain", "team", 1),
+        ("compiled", "taem", 0),
+        ("down", "taem", 0),
+    ] {
+        let routes = format!(
+            "[[routes]]\nname = 'shop'\nrecipients = ['webhook+{base}/hook']\n\
+             outages = true\nfields = {{ {field} = 'shop' }}"
+        );
+        std::fs::write(&file, routes).unwrap();
+        let args = [
+            "notifier",
+            &format!("--routes={}", file.path().display()),
+            &format!("--service-url={base}/{service}"),
+        ];
+        let found = test(args.map(Into::into).into()).await.unwrap();
+        assert_eq!(found, ExitCode::from(code), "{service} {field}");
+    }
+}
+
+#[tokio::test]
 async fn a_message_that_cannot_be_confirmed_is_not_resent() {
     use crate::delivery::mail::tests::{config, storm};
     let server = TestServer::start(&[]).await;

@@ -88,6 +88,20 @@ impl ServiceClient {
         }
     }
 
+    /// The names of the fields of the states; `None` if the service does not tell them, as for a scenario without a rule
+    /// file. The API lists them only when it refuses a filter. The caller must set a timeout.
+    pub(crate) async fn field_names(&self) -> Result<Option<Vec<String>>> {
+        let request = self.request_with_token("/v1/objects?limit=1&match=none&field=-:-");
+        let response = request.send().await.map_err(reqwest::Error::without_url)?;
+        let status = response.status();
+        if status != StatusCode::BAD_REQUEST {
+            ensure!(status.is_success(), "HTTP status {status}");
+            return Ok(None);
+        }
+        let problem: Value = response.json().await.map_err(reqwest::Error::without_url)?;
+        Ok(problem["detail"].as_str().and_then(fields_in_refusal))
+    }
+
     /// Reads `path`, which may have a query. `after` is the cursor of a page. There is no timeout. Errors do not have the
     /// URL, which can have a password.
     pub(crate) async fn get<T: DeserializeOwned>(
@@ -111,6 +125,14 @@ impl ServiceClient {
             Some(token) => self.request(path).bearer_auth(token.expose()),
             None => self.request(path),
         }
+    }
+}
+
+/// The fields that the service offers when it refuses a filter for an unknown one.
+fn fields_in_refusal(detail: &str) -> Option<Vec<String>> {
+    match detail.split_once("choose one of ") {
+        Some((_, names)) => Some(names.split(", ").map(str::to_owned).collect()),
+        None => detail.ends_with("have no fields").then(Vec::new),
     }
 }
 

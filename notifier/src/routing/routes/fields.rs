@@ -21,6 +21,10 @@ impl FieldSelector {
         Ok(selector)
     }
 
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str)
+    }
+
     pub(super) fn matches(&self, fields: &Fields) -> bool {
         let mut wanted = self.0.values();
         wanted.all(|alternatives| alternatives.iter().any(|filter| filter.matches(fields)))

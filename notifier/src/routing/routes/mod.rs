@@ -62,6 +62,11 @@ impl Route {
             .all(|objects| objects.matches(object_id))
     }
 
+    /// The names in the key `fields`.
+    pub(crate) fn field_names(&self) -> impl Iterator<Item = &str> {
+        self.fields.iter().flat_map(FieldSelector::names)
+    }
+
     /// Does the key `fields` allow one of these `versions` of an object's fields?
     fn has_fields(&self, versions: &[Fields]) -> bool {
         let selector = self.fields.as_ref();
@@ -89,7 +94,8 @@ impl Route {
         self
     }
 
-    fn has_application(&self, id: &str) -> bool {
+    /// Does the key `applications` allow this id?
+    pub(crate) fn has_application(&self, id: &str) -> bool {
         (self.settings.applications.as_ref()).is_none_or(|ids| ids.iter().any(|own| own == id))
     }
 
@@ -164,6 +170,11 @@ impl Routes {
             of_warnings: self.of_warnings.iter().filter(applies).cloned().collect(),
             all,
         }
+    }
+
+    /// All routes, in the order of the file.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Route> {
+        self.all.iter()
     }
 
     /// All recipients, in the order of their addresses.
