@@ -11,8 +11,9 @@ use rdkafka::{
 
 use super::{TopicCopier, position::CopyPosition, topic::SourceTopic};
 
-/// The partitions share this many bytes for fetched records, but each gets between the two limits below.
-const FETCH_BYTES: i32 = 16 << 20;
+/// The partitions share this many bytes for fetched records, but each gets between the two limits below. Larger responses cost
+/// more CPU time, because each gets fresh pages of memory.
+const FETCH_BYTES: i32 = 4 << 20;
 const MIN_PARTITION_BYTES: i32 = 64 << 10;
 const MAX_PARTITION_BYTES: i32 = 1 << 20;
 

@@ -28,6 +28,9 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(TOLERANCE_MS.unsigned_ab
 /// Pause before the reader checks again whether a schema was found.
 const SCHEMA_INTERVAL: Duration = Duration::from_millis(2);
 
+/// The reader looks at the clocks once for this many records. Doing so for each would be a twentieth of the cost of skipping it.
+const RECORDS_FOR_CLOCK: u8 = 32;
+
 /// Methods name a partition by its index in [`SourceQueues::partitions`], and a topic by its index in [`SourceQueues::topics`].
 pub(super) struct OrderedReader<'q> {
     queues: &'q SourceQueues,
@@ -35,8 +38,12 @@ pub(super) struct OrderedReader<'q> {
     meaning: Box<dyn Meaning>,
     schemas: SourceSchemas,
     merge: Merge<Original<'q>>,
-    /// For each partition, the last record that was returned.
-    bookmarks: Vec<Option<Bookmark>>,
+    /// For each partition, the last record that was returned, until its position has a bookmark of it.
+    returned: Vec<Option<Original<'q>>>,
+    /// The time as of the last look at the clock, in ms since 1970.
+    now_ms: i64,
+    /// The number of records that can be returned before the next look at the clock.
+    until_clock: u8,
     opened: Instant,
     sampled: Option<Instant>,
     /// The schema that the oldest record waits for, and since when.
@@ -58,7 +65,9 @@ impl<'q> OrderedReader<'q> {
             meaning,
             schemas,
             merge: Merge::new(starts),
-            bookmarks: vec![None; queues.partitions.len()],
+            returned: queues.partitions.iter().map(|_| None).collect(),
+            now_ms: now_ms(),
+            until_clock: 0,
             opened: Instant::now(),
             sampled: None,
             awaited_schema: None,
@@ -79,17 +88,29 @@ impl<'q> OrderedReader<'q> {
     }
 
     /// The oldest record of all partitions; `None` if none is ready before `deadline`.
-    pub(super) fn next(&mut self, deadline: Instant) -> anyhow::Result<Option<Original<'q>>> {
-        while let Some(left) = deadline.checked_duration_since(Instant::now()) {
-            if let Some(record) = self.take_oldest()? {
-                return Ok(Some(record));
+    pub(super) fn next(&mut self, deadline: Instant) -> anyhow::Result<Option<&Original<'q>>> {
+        while self.has_time_until(deadline) {
+            if let Some(index) = self.take_oldest()? {
+                return Ok(self.returned[index].as_ref());
             }
             if !self.poll_all()? {
-                let pause = self.awaited_schema.map_or(left, |_| SCHEMA_INTERVAL);
-                thread::park_timeout(pause);
+                let left = deadline.saturating_duration_since(Instant::now());
+                thread::park_timeout(self.awaited_schema.map_or(left, |_| SCHEMA_INTERVAL));
             }
         }
         Ok(None)
+    }
+
+    fn has_time_until(&mut self, deadline: Instant) -> bool {
+        if self.until_clock == 0 {
+            if Instant::now() >= deadline {
+                return false;
+            }
+            self.now_ms = now_ms();
+            self.until_clock = RECORDS_FOR_CLOCK;
+        }
+        self.until_clock -= 1;
+        true
     }
 
     /// The offsets after the records that were returned, and after the markers of transactions that follow these.
@@ -99,12 +120,16 @@ impl<'q> OrderedReader<'q> {
     }
 
     /// Moves the `position` of a topic past the records that were returned.
-    pub(super) fn advance(&self, topic: usize, position: &mut CopyPosition) {
+    pub(super) fn advance(&mut self, topic: usize, position: &mut CopyPosition) {
         let partitions = self.queues.topics[topic].partitions.clone();
-        let bookmarks = (0..).zip(&self.bookmarks[partitions.clone()]);
-        let bookmarks = bookmarks.filter_map(|(partition, last)| Some((partition, (*last)?)));
+        let returned = self.returned[partitions.clone()].iter_mut();
+        for last in returned.filter_map(Option::take) {
+            let bookmark = Bookmark::of(&last.message, last.time.now_ms);
+            position
+                .bookmarks
+                .insert(last.message.partition(), bookmark);
+        }
         position.offsets = self.next_offsets(topic);
-        position.bookmarks.extend(bookmarks);
         position.copied_until_ms = self.merge.read_until_ms(partitions);
         position
             .first_start
@@ -161,23 +186,25 @@ impl<'q> OrderedReader<'q> {
             bail!("a record has bypassed the queue of its partition");
         }
         let mut has_news = false;
-        let now_ms = now_ms();
+        self.now_ms = now_ms();
+        // The reader may wait after this.
+        self.until_clock = 0;
         for index in 0..self.queues.partitions.len() {
             if !self.merge.has_head(index) {
-                has_news |= self.poll(index, now_ms)?;
+                has_news |= self.poll(index)?;
             }
         }
         Ok(has_news)
     }
 
     /// Moves the next record of a partition from its queue to the merge. Returns `false` if there is none.
-    fn poll(&mut self, index: usize, now_ms: i64) -> anyhow::Result<bool> {
+    fn poll(&mut self, index: usize) -> anyhow::Result<bool> {
         let partition = &self.queues.partitions[index];
         // Records can follow a notice of the end.
         while let Some(polled) = partition.queue.poll(Duration::ZERO) {
             match polled {
                 Ok(message) => {
-                    self.set_head(index, message, now_ms);
+                    self.set_head(index, message);
                     return Ok(true);
                 }
                 // If compaction has removed the last records, the consumer's position stays before them.
@@ -191,10 +218,10 @@ impl<'q> OrderedReader<'q> {
         Ok(false)
     }
 
-    fn set_head(&mut self, index: usize, message: BorrowedMessage<'q>, now_ms: i64) {
+    fn set_head(&mut self, index: usize, message: BorrowedMessage<'q>) {
         self.merge.skip_to(index, message.offset());
         let timestamp_ms = message.timestamp().to_millis();
-        let time = self.merge.write_time(index, timestamp_ms, now_ms);
+        let time = self.merge.write_time(index, timestamp_ms, self.now_ms);
         let topic = &self.queues.topics[self.queues.partitions[index].topic].described;
         let mut original = Original {
             message,
@@ -211,17 +238,15 @@ impl<'q> OrderedReader<'q> {
         self.merge.set_head(index, original, in_merge);
     }
 
-    /// `None` if the oldest record is not known yet, or waits for its schema.
-    fn take_oldest(&mut self) -> anyhow::Result<Option<Original<'q>>> {
-        let now_ms = now_ms();
-        let Some((index, framing)) = self.oldest_with_schema(now_ms) else {
+    /// Moves the oldest record to `returned`, and returns its partition. `None` if it is not known yet, or waits for its schema.
+    fn take_oldest(&mut self) -> anyhow::Result<Option<usize>> {
+        let Some((index, framing)) = self.oldest_with_schema(self.now_ms) else {
             return Ok(None);
         };
-        let mut original = self.merge.take_head(index).context("no record")?;
-        original.framing = framing;
-        self.bookmarks[index] = Some(Bookmark::of(&original.message, now_ms));
-        self.poll(index, now_ms)?;
-        Ok(Some(original))
+        let original = self.merge.take_head(index).context("no record")?;
+        self.returned[index].insert(original).framing = framing;
+        self.poll(index)?;
+        Ok(Some(index))
     }
 
     fn oldest_with_schema(&mut self, now_ms: i64) -> Option<(usize, Framing)> {

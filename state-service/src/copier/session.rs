@@ -31,6 +31,10 @@ use super::{
 
 /// A transaction collects records for at most this time.
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
+/// The same for a backlog, where fewer transactions matter more than the delay. It must stay below half of the merge's tolerance.
+const BACKLOG_INTERVAL: Duration = Duration::from_millis(400);
+/// A record that was written this long ago is part of a backlog; in ms.
+const BACKLOG_AGE_MS: i64 = 5_000;
 /// While all records are skipped, the positions are committed this often. The progress is sampled once a second.
 const SKIPPING_INTERVAL: Duration = Duration::from_millis(500);
 /// How often an idle copier checks the source topics and its consumer group.
@@ -71,13 +75,17 @@ impl CopyState<'_> {
 
     /// Adds records to `batch`, until its time or its size is used up.
     fn fill(&mut self, batch: &mut Batch<'_>) -> anyhow::Result<()> {
-        let deadline = Instant::now() + BATCH_INTERVAL;
+        let [usual, in_backlog] = [BATCH_INTERVAL, BACKLOG_INTERVAL].map(|d| Instant::now() + d);
+        let backlog_until_ms = now_ms() - BACKLOG_AGE_MS;
+        let mut deadline = usual;
         while !batch.is_full()
             && let Some(original) = self.reader.next(deadline)?
         {
+            let is_backlog = original.time.best_ms(None) < backlog_until_ms;
+            deadline = if is_backlog { in_backlog } else { usual };
             let history = self.histories[original.source].as_ref();
             let history = history.filter(|history| history.contains(original.place()));
-            batch.add(&original, self.meaning.copies(&original, history)?)?;
+            batch.add(original, self.meaning.copies(original, history)?)?;
         }
         Ok(())
     }
@@ -180,7 +188,7 @@ impl<'a> CopySession<'a> {
             let deadline = Instant::now() + BATCH_INTERVAL;
             while let Some(original) = reader.next(deadline)? {
                 if history.contains(original.place()) {
-                    meaning.add_to_history(&original, &mut history)?;
+                    meaning.add_to_history(original, &mut history)?;
                 }
             }
             self.report_health(&reader);

@@ -75,25 +75,11 @@ impl Hooks {
         request: &HookRequest<'_>,
         on_report: &mut dyn FnMut(Result<Option<Fields<'static>>, String>),
     ) -> MappedBody {
-        self.reports_of(mapping, body, request, Speakers::default(), on_report)
-    }
-
-    /// Like [`Self::reports`], and adds to the `speakers` of earlier bodies.
-    pub(crate) fn reports_of(
-        &self,
-        mapping: &Mapping,
-        body: HookBody<'_>,
-        request: &HookRequest<'_>,
-        speakers: Speakers,
-        on_report: &mut dyn FnMut(Result<Option<Fields<'static>>, String>),
-    ) -> MappedBody {
         let mut on_reduced = |reduced: Reduced| {
             on_report(reduced.map(|vote| vote.map(|vote| self.report_of(vote))));
         };
         let mut reducer = Reducer::new(mapping, request, &mut on_reduced);
-        let mapped = self.votes(mapping, body, request, speakers, &mut |vote| {
-            reducer.add(vote);
-        });
+        let mapped = self.votes(mapping, body, request, &mut |vote| reducer.add(vote));
         reducer.finish();
         mapped
     }
@@ -104,7 +90,6 @@ impl Hooks {
         mapping: &Mapping,
         body: HookBody<'_>,
         request: &HookRequest<'_>,
-        speakers: Speakers,
         on_vote: &mut dyn FnMut(Result<Vote, NoVote>),
     ) -> MappedBody {
         let mut reader = BodyReader {
@@ -117,7 +102,7 @@ impl Hooks {
             batch: None,
             first_voter: None,
             warnings: HashMap::new(),
-            speakers,
+            speakers: Speakers::default(),
             digest: MessageDigest::default(),
         };
         match body {

@@ -28,6 +28,7 @@ mod mapping;
 mod read;
 mod recognise;
 mod reduce;
+mod skipped;
 pub(crate) mod split;
 mod unwrap;
 
@@ -48,6 +49,8 @@ pub(crate) use reduce::{
     events::reduce_by_time,
     requests::{CountedRequests, REQUEST_WINDOW_MS, RequestRule, RequestThreshold},
 };
+
+pub(crate) use skipped::SkipCache;
 
 /// The fields of a report, as JSON.
 pub(crate) type ReportFields = Map<String, Value>;

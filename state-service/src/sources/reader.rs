@@ -15,7 +15,9 @@ use engine::{
 
 use super::Sources;
 use crate::{
-    hooks::{EventTiming, HookBody, HookRequest, Hooks, Mapping, MonitorWarning, Speakers},
+    hooks::{
+        EventTiming, HookBody, HookRequest, Hooks, Mapping, MonitorWarning, SkipCache, Speakers,
+    },
     objects::{fields::Fields, ingest::MAX_REPORTS},
 };
 
@@ -59,15 +61,15 @@ impl<'r> RecordContent<'r> {
 pub(crate) struct SourceReader {
     sources: Arc<Sources>,
     hooks: Hooks,
-    /// For each topic, the agents whose records a mapping has understood, even if it has skipped them.
-    speakers: Vec<Speakers>,
+    /// For each topic.
+    caches: Vec<SkipCache>,
 }
 
 impl SourceReader {
     pub(crate) fn new(sources: Arc<Sources>) -> Self {
         Self {
             hooks: sources.hooks.without_memory(),
-            speakers: sources.all.iter().map(|_| Speakers::default()).collect(),
+            caches: sources.all.iter().map(|_| SkipCache::default()).collect(),
             sources,
         }
     }
@@ -76,9 +78,9 @@ impl SourceReader {
         &self.sources
     }
 
-    /// The agents that were heard in a topic since the last call.
+    /// The agents whose records a topic's mapping has understood since the last call, even if it has skipped them.
     pub(crate) fn take_speakers(&mut self, source: usize) -> Speakers {
-        take(&mut self.speakers[source])
+        take(&mut self.caches[source]).speakers
     }
 
     /// `source` is the index of the record's topic.
@@ -98,8 +100,8 @@ impl SourceReader {
                     arrived_ms: record.written_ms,
                     timing,
                 };
-                let speakers = &mut self.speakers[source];
-                by_mapping(&self.hooks, mapping, record, &request, speakers)
+                let cache = &mut self.caches[source];
+                by_mapping(&self.hooks, mapping, record, &request, cache)
                     .unwrap_or_else(|why| RecordContent::of(Err(why)))
             }
             None => RecordContent::of(self.without_mapping(record)),
@@ -165,7 +167,7 @@ fn by_mapping<'r>(
     mapping: &Mapping,
     record: &ForeignRecord<'_>,
     request: &HookRequest<'_>,
-    speakers: &mut Speakers,
+    cache: &mut SkipCache,
 ) -> Result<RecordContent<'r>, Rejected> {
     let malformed = |why: String| Rejected::new(Reason::Malformed, why);
     let json;
@@ -177,6 +179,9 @@ fn by_mapping<'r>(
         }
     };
     let mut content = RecordContent::default();
+    if cache.skips(mapping, text, request) {
+        return Ok(content);
+    }
     let mut on_report = |report: Result<Option<Fields<'static>>, String>| match report {
         Ok(fields) => content.reports.extend(fields.map(FoundReport::Fields)),
         Err(why) if content.rejected.is_none() => {
@@ -185,8 +190,10 @@ fn by_mapping<'r>(
         Err(_) => {}
     };
     let body = HookBody::Text(text);
-    let mapped = hooks.reports_of(mapping, body, request, take(speakers), &mut on_report);
-    *speakers = mapped.speakers;
+    let mapped = hooks.reports(mapping, body, request, &mut on_report);
+    for agent in mapped.speakers.0.keys() {
+        cache.speakers.add(agent, None);
+    }
     let warnings = mapped.warnings.into_iter();
     content.warnings.extend(warnings.map(|(_, one)| one));
     Ok(content)

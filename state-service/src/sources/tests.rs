@@ -91,8 +91,25 @@ fn a_record_gives_no_report_or_one_or_several() {
         ),
     ];
     let mut reader = reader(IDS);
-    for (record, expected) in cases {
-        assert_eq!(found(&mut reader, &record), expected, "{record}");
+    // The second time, the reader remembers which records are skipped.
+    for (record, expected) in cases.iter().chain(&cases) {
+        assert_eq!(found(&mut reader, record), *expected, "{record}");
+    }
+}
+
+#[test]
+fn what_follows_an_irrelevant_beginning_is_still_read() {
+    let mut reader = reader(IDS);
+    for (rest, expected) in [
+        ("}", ""),
+        (r#", "type": "alert", "to": "10.0.0.1"}"#, "web-1"),
+        (r#"} {"type": "alert", "to": "10.0.0.1"}"#, "web-1"),
+        (r#", "cut": "of"#, "mapping sensor: not JSON"),
+    ] {
+        let value = format!(r#"{{"type": "flow"{rest}"#);
+        let found = found_in(&mut reader, &ForeignRecord::new("ids", value.as_bytes(), 0)).concat();
+        assert!(found.starts_with(expected), "{found}");
+        assert_eq!(found.is_empty(), expected.is_empty());
     }
 }
 
@@ -123,7 +140,10 @@ fn a_mapping_reads_any_avro_record() {
 #[test]
 fn a_skipped_record_shows_that_its_agent_is_alive() {
     let mut reader = reader(&format!("agent = '/sensor'\n{IDS}"));
-    assert!(found(&mut reader, &json!({"type": "flow", "sensor": "ids-1"})).is_empty());
+    let flow = json!({"type": "flow", "sensor": "ids-1"});
+    assert!(found(&mut reader, &flow).is_empty());
+    reader.take_speakers(0);
+    assert!(found(&mut reader, &flow).is_empty());
     let without_agent = json!({"type": "alert", "to": "10.0.0.1"});
     assert_eq!(
         found(&mut reader, &without_agent),

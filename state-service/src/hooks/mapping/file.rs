@@ -59,7 +59,8 @@ pub(super) fn parse(name: &str, text: &str, folder: &Path) -> Result<Mapping, St
         name: name.to_owned(),
         fingerprint: fingerprint(&[text, &tables.file_text].concat()),
         tables,
-        paths: file.read_paths(),
+        paths: file.paths_of(file.selectors()),
+        skip_paths: file.skip_paths(),
         kind: file.take_kind()?,
         format: ItemFormat {
             shape: shape_of(file.line, file.items),
@@ -124,15 +125,31 @@ impl MappingFile {
     }
 
     /// With `items` or `line`, the paths do not begin at the JSON value that is parsed.
-    fn read_paths(&self) -> ReadPaths {
+    fn paths_of<'s>(&self, keys: impl Iterator<Item = &'s Selectors>) -> ReadPaths {
         if self.items.is_some() || self.line.is_some() {
             return ReadPaths::All;
         }
         let mut paths = ReadPaths::NONE;
-        for path in self.selectors().flat_map(|key| key.paths_in("item")) {
+        for path in keys.flat_map(|key| key.paths_in("item")) {
             paths.add(path);
         }
         paths
+    }
+
+    /// With `[events]`, `server` or `truncated`, skipped values can cause warnings.
+    fn skip_paths(&self) -> Option<ReadPaths> {
+        let keys = [
+            &self.require,
+            &self.skip_if,
+            &self.skip_if_null,
+            &self.unclear,
+            &self.agent,
+        ];
+        let paths = self.paths_of(keys.into_iter());
+        let can_skip = !self.skip_if.is_empty() || !self.skip_if_null.is_empty();
+        let can_warn =
+            self.events.is_some() || !self.server.is_empty() || !self.truncated.is_empty();
+        (can_skip && !can_warn && paths != ReadPaths::All).then_some(paths)
     }
 
     /// A variable without a value would not fail, but let each record be skipped.

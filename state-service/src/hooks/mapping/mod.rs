@@ -35,7 +35,9 @@ pub(crate) struct Mapping {
     pub(super) kind: Kind,
     tables: Tables,
     /// What its pointers and expressions read of a JSON value.
-    pub(super) paths: ReadPaths,
+    pub(crate) paths: ReadPaths,
+    /// The part of that which decides whether a value is skipped. `None` if the mapping skips nothing, or needs more of skipped values.
+    pub(super) skip_paths: Option<ReadPaths>,
     /// Changes with the text of its file, and with that of its tables.
     pub(crate) fingerprint: String,
 }

@@ -57,7 +57,7 @@ pub(super) fn objects_of<'i>(
     }
 }
 
-fn check_not_skipped(rule: &SkipRule, item: &BodyItem<'_>) -> Result<(), NoVote> {
+pub(super) fn check_not_skipped(rule: &SkipRule, item: &BodyItem<'_>) -> Result<(), NoVote> {
     if !rule.if_null.has_null(item)? && !rule.if_true.holds(item)? {
         return Ok(());
     }

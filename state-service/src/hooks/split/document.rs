@@ -534,8 +534,12 @@ mod tests {
             let whole = Node::parse(&json).unwrap();
             let (selected, length) = Node::parse_first(&json, &paths).unwrap();
             prop_assert_eq!(length, json.len());
-            for parts in &pointers {
-                let [found, expected] = [&selected, &whole].map(|node| node.get().pointer(parts).map(NodeRef::to_json));
+            let mut text = Vec::new();
+            let is_extracted = paths.extract(&json, &mut text).is_ok();
+            prop_assert_eq!(is_extracted, json.starts_with('{') && paths != ReadPaths::All);
+            let extracted = is_extracted.then(|| Node::parse(str::from_utf8(&text).unwrap()).unwrap());
+            for (parts, node) in itertools::iproduct!(&pointers, extracted.iter().chain([&selected])) {
+                let [found, expected] = [node, &whole].map(|node| node.get().pointer(parts).map(NodeRef::to_json));
                 prop_assert_eq!(found, expected);
             }
         }

@@ -1,5 +1,13 @@
 //! The parts of a JSON value that a mapping reads. The parser skips the rest, which is most of a sensor's record.
 
+use std::{collections::BTreeSet, fmt};
+
+use serde::{
+    Deserializer,
+    de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, Visitor},
+};
+use serde_json::value::RawValue;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ReadPaths {
     All,
@@ -35,5 +43,97 @@ impl ReadPaths {
         };
         let field = fields.iter().find(|(known, _)| known == name);
         field.map(|(_, paths)| paths)
+    }
+
+    /// The names in all paths. Without the numbers, which can be indexes of lists.
+    pub(crate) fn names(&self) -> BTreeSet<&str> {
+        let mut names = BTreeSet::new();
+        if let Self::Fields(fields) = self {
+            for (name, paths) in fields {
+                names.insert(name.as_str());
+                names.extend(paths.names());
+            }
+        }
+        names.retain(|name| name.parse::<usize>().is_err());
+        names
+    }
+
+    /// Appends these parts of `json` to `out`, as JSON. Fails unless `json` is a single object.
+    pub(crate) fn extract(&self, json: &str, out: &mut Vec<u8>) -> serde_json::Result<()> {
+        let Self::Fields(wanted) = self else {
+            return Err(serde_json::Error::custom("there is nothing to leave out"));
+        };
+        let mut parser = serde_json::Deserializer::from_str(json);
+        parser.deserialize_map(Extractor { wanted, out })?;
+        parser.end()
+    }
+}
+
+type Field = (String, ReadPaths);
+
+struct Extractor<'e> {
+    wanted: &'e [Field],
+    out: &'e mut Vec<u8>,
+}
+
+impl Extractor<'_> {
+    fn add(&mut self, (name, paths): &Field, value: &str) -> serde_json::Result<()> {
+        serde_json::to_writer(&mut *self.out, name)?;
+        self.out.push(b':');
+        match paths {
+            ReadPaths::Fields(_) if value.starts_with('{') => paths.extract(value, self.out)?,
+            _ => self.out.extend_from_slice(value.as_bytes()),
+        }
+        self.out.push(b',');
+        Ok(())
+    }
+}
+
+impl<'de> Visitor<'de> for Extractor<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<(), A::Error> {
+        self.out.push(b'{');
+        while let Some(field) = map.next_key_seed(FieldIn(self.wanted))? {
+            match field {
+                Some(field) => {
+                    let value = map.next_value::<&RawValue>()?;
+                    self.add(field, value.get()).map_err(A::Error::custom)?;
+                }
+                None => _ = map.next_value::<IgnoredAny>()?,
+            }
+        }
+        self.out.pop_if(|last| *last == b',');
+        self.out.push(b'}');
+        Ok(())
+    }
+}
+
+/// Reads a key, and finds the field with that name.
+struct FieldIn<'f>(&'f [Field]);
+
+impl<'f> Visitor<'_> for FieldIn<'f> {
+    type Value = Option<&'f Field>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a key")
+    }
+
+    #[inline]
+    fn visit_str<E>(self, key: &str) -> Result<Self::Value, E> {
+        Ok(self.0.iter().find(|(name, _)| name == key))
+    }
+}
+
+impl<'de, 'f> DeserializeSeed<'de> for FieldIn<'f> {
+    type Value = Option<&'f Field>;
+
+    #[inline]
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {
+        from.deserialize_str(self)
     }
 }

@@ -20,7 +20,6 @@ pub(super) fn read(all: &Hooks, tool: &str, query: &Value, body: &str) -> Vec<St
         all.get(tool).unwrap(),
         HookBody::Text(body),
         &request,
-        Speakers::default(),
         &mut |vote| {
             found.push(match vote {
                 Ok(vote) => {

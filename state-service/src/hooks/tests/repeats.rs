@@ -29,7 +29,6 @@ fn lifetime_s(messages: &[(i64, &str)]) -> i64 {
             all.get("alertmanager").unwrap(),
             HookBody::Text(&body),
             &request,
-            Speakers::default(),
             &mut |vote| {
                 ends_ms.extend(vote.ok().and_then(|vote| vote.valid_until_ms));
             },

@@ -60,15 +60,9 @@ fn both_results(
         timing: EventTiming::Live,
     };
     let mut by_hook = Vec::new();
-    all.votes(
-        mapping,
-        HookBody::Text(body),
-        &request,
-        Speakers::default(),
-        &mut |vote| {
-            by_hook.push(result_of(vote));
-        },
-    );
+    all.votes(mapping, HookBody::Text(body), &request, &mut |vote| {
+        by_hook.push(result_of(vote));
+    });
     let mut by_backtest = Vec::new();
     all.read_log(None, body, &request, &mut |line| {
         let recognised = line.mapping.unwrap_or(mapping);
