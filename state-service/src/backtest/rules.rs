@@ -52,6 +52,7 @@ pub(super) fn of_today<S: Scenario>(
     if is_recording {
         return Ok(settings("a recording has no rules"));
     }
+    let has_never_run = || application.open(&application.names.reports).is_err();
     let last = || {
         // The topic can be long, and a running instance has written its rules recently.
         let recent_ms = now_ms() - 2 * as_ms(REFRESH_INTERVAL);
@@ -62,6 +63,7 @@ pub(super) fn of_today<S: Scenario>(
         anyhow::Ok(last)
     };
     Ok(match last() {
+        Err(_) if has_never_run() => settings("the service has not run yet"),
         Err(error) => settings(&format!("the archive cannot be read: {error:#}")),
         Ok(None) => settings("no archived rules were found"),
         Ok(Some(last)) => match RuleFlags::<S>::archived(&last.rules) {

@@ -1,6 +1,9 @@
 //! Shows what a mapping makes of each record in files of samples, as if they were in a source topic.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use common::{
@@ -9,6 +12,7 @@ use common::{
 };
 use engine::scenario::{ForeignRecord, Scenario};
 use indicatif::ProgressBar;
+use itertools::Itertools as _;
 use serde_json::{Map, Value, json};
 
 use super::{
@@ -34,6 +38,8 @@ struct SampleReader<'f, S: Scenario> {
     foreign: ForeignReader<S>,
     mapping: &'f Mapping,
     is_for_json: bool,
+    /// The fields that the mapping reads, and that no sample has had so far. They may be misspelt.
+    unseen: BTreeSet<&'f str>,
 }
 
 /// Prints a line for each report, and for each record without one. Fails at the end if a record was rejected.
@@ -54,6 +60,7 @@ pub(super) fn show<'f, S: Scenario>(
         foreign: ForeignReader::new(factory, &[setting], hooks)?,
         mapping,
         is_for_json,
+        unseen: mapping.paths.names(),
     };
     let mut rejected = 0;
     for path in files {
@@ -63,6 +70,12 @@ pub(super) fn show<'f, S: Scenario>(
             output::say(counts.to_string());
         }
         rejected += counts.rejected;
+    }
+    if !is_for_json && !reader.unseen.is_empty() {
+        let names = printable(&reader.unseen.iter().join(", ")).to_string();
+        output::say(format!(
+            "warning: the mapping reads fields that no sample has: {names}"
+        ));
     }
     ensure!(
         rejected == 0,
@@ -82,6 +95,8 @@ impl<S: Scenario> SampleReader<'_, S> {
     }
 
     fn show_chunk(&mut self, chunk: &Chunk, counts: &mut RecordCounts) -> Result<()> {
+        let text = String::from_utf8_lossy(&chunk.text);
+        self.unseen.retain(|name| !has_field(&text, name));
         let mut line = chunk.line;
         let mut counted = 0;
         for place in BatchValues::new(&chunk.text, self.mapping.splits_arrays()) {
@@ -90,12 +105,17 @@ impl<S: Scenario> SampleReader<'_, S> {
             let record = ForeignRecord::new(&self.mapping.name, &chunk.text[place], now_ms());
             let read = self.foreign.read(0, &record, 0);
             counts.add(&read);
-            self.show_record(&counts.name, line, &read)?;
+            self.show_record((&counts.name, line), record.value, &read)?;
         }
         Ok(())
     }
 
-    fn show_record(&self, file: &str, line: u64, read: &ReadRecord) -> Result<()> {
+    fn show_record(
+        &self,
+        (file, line): (&str, u64),
+        value: &[u8],
+        read: &ReadRecord,
+    ) -> Result<()> {
         let reports = read.reports.iter().map(|report| self.fields_of(report));
         let reports: Vec<_> = reports.collect::<Result<_>>()?;
         if self.is_for_json {
@@ -109,13 +129,23 @@ impl<S: Scenario> SampleReader<'_, S> {
         }));
         results.extend(read.rejected.iter().map(|why| format!("rejected: {why}")));
         if results.is_empty() {
-            results.push("skipped".to_owned());
+            results.push(self.skipped(value));
         }
         results.extend(read.warnings.iter().map(|why| format!("warning: {why}")));
         for result in results {
             output::say(format!("line {line}: {}", printable(&result)));
         }
         Ok(())
+    }
+
+    /// Shows what the mapping reads of a skipped record, because the reason is among these fields.
+    fn skipped(&self, value: &[u8]) -> String {
+        let mut read = Vec::new();
+        let json = String::from_utf8_lossy(value);
+        match self.mapping.paths.extract(&json, &mut read) {
+            Ok(()) if read != b"{}" => format!("skipped {}", String::from_utf8_lossy(&read)),
+            _ => "skipped".to_owned(),
+        }
     }
 
     /// The fields that the stored report would have, without the empty ones and the generated sequence number.
@@ -127,4 +157,9 @@ impl<S: Scenario> SampleReader<'_, S> {
         fields.retain(|name, value| !value.is_null() && name != "sequence");
         Ok(fields)
     }
+}
+
+/// Also finds a field of JSON that a shipper has put into a string.
+fn has_field(json: &str, name: &str) -> bool {
+    json.contains(&format!("\"{name}\"")) || json.contains(&format!("\"{name}\\\""))
 }

@@ -49,14 +49,34 @@ fn a_backtest_shows_what_a_mapping_makes_of_each_sample() {
     let args = "backtest --mapping ids.toml samples.json";
     let (code, said) = run(args, SAMPLES.as_bytes());
     assert_eq!(code, Some(1));
-    expect![[]].assert_eq(&said);
+    expect![[r#"
+        line 1: skipped {"level":3,"hosts":"web"}
+        line 2: 2026-01-31 12:00:00 UTC {"object_id":"web","agent_id":"ids","verdict":"COMPROMISED","observed_at_ms":1769860800000,"team":"shop"}
+        line 2: 2026-01-31 12:00:00 UTC {"object_id":"db","agent_id":"ids","verdict":"COMPROMISED","observed_at_ms":1769860800000}
+        line 5: rejected: mapping ids: no time at /at
+        samples.json: records: 3, skipped: 1, rejected: 1, reports: 2
+        backtest: records that would be dead letters: 1
+    "#]].assert_eq(&said);
 
     let from_windows = format!("\u{feff}{}", SAMPLES.replace('\n', "\r\n"));
     let utf16 = Vec::from_iter(from_windows.encode_utf16().flat_map(u16::to_le_bytes));
     assert_eq!(run(args, &utf16).1, said);
     let (code, said) = run(&format!("{args} --json"), b"{\"level\": 3}");
     assert_eq!(code, Some(0));
-    expect![[]].assert_eq(&said);
+    expect![[r#"
+        {"file":"samples.json","line":1,"reports":[],"rejected":null,"warnings":[]}
+    "#]]
+    .assert_eq(&said);
+}
+
+#[test]
+fn a_field_that_no_sample_has_is_named() {
+    let (code, said) = run(
+        "backtest --mapping ids.toml samples.json",
+        br#"{"levle": 3, "hosts": "web", "at": "2026-01-31T12:00:00Z"}"#,
+    );
+    assert_eq!(code, Some(0));
+    assert!(said.ends_with("no sample has: level\n"), "{said}");
 }
 
 #[test]
@@ -73,7 +93,7 @@ fn validate_says_which_mapping_is_used_where() {
         ("--source-topic a=ids", 2, "there is no mapping \"ids\""),
         (
             "--mapping ids.toml,other/ids.toml",
-            1,
+            2,
             "the first one is not used",
         ),
         (

@@ -129,7 +129,7 @@ impl LogArgs {
             return None;
         };
         let mapping = hooks.get(&name_of(path)).ok();
-        mapping.filter(|mapping| self.has_files() && !mapping.has_events())
+        mapping.filter(|mapping| self.has_files() && is_file(path) && !mapping.has_events())
     }
 
     /// All mappings, and the name of the one to use. A service's settings can have several, so then the log decides.

@@ -46,6 +46,11 @@ pub(super) fn compile(source: &str) -> Result<Expression<'static, 'static>, Stri
         return Err(format!("unknown variable {name}: write item.{name}"));
     }
     let code = without_literals(source).replace('|', " | ");
+    if let Some(name) = called_method(&code) {
+        return Err(format!(
+            "unknown method {name}: use a filter or a test, as in item.name | lower, or item.name is startingwith('web')"
+        ));
+    }
     let words = code.split(|c: char| !c.is_alphanumeric() && !"_|.".contains(c));
     let words: Vec<&str> = words.filter(|word| !["", "not"].contains(word)).collect();
     for pair in words.windows(2) {
@@ -61,6 +66,15 @@ pub(super) fn compile(source: &str) -> Result<Expression<'static, 'static>, Stri
         }
     }
     Ok(expression)
+}
+
+/// The first name between a dot and a parenthesis. Values have no methods.
+fn called_method(code: &str) -> Option<&str> {
+    code.split('.').skip(1).find_map(|after_dot| {
+        let (name, _) = after_dot.split_once('(')?;
+        let is_name = !name.is_empty() && name.chars().all(|c| c.is_alphabetic() || c == '_');
+        is_name.then_some(name)
+    })
 }
 
 /// Removes the content of string literals.
@@ -117,5 +131,18 @@ fn each_use_of_a_variable_is_found() {
     ] {
         let found = Vec::from_iter(used_paths(source).iter().map(|path| path.join(".")));
         assert_eq!(found.join(" "), expected, "{source}");
+    }
+}
+
+#[test]
+fn a_method_is_rejected_before_a_record_needs_it() {
+    let error = compile("item.name.startswith('pack_')").unwrap_err();
+    assert!(error.starts_with("unknown method startswith"), "{error}");
+    for source in [
+        "item.name is startingwith('a.b(')",
+        "item.a and (item.b or 1.5 * (2 + item.c))",
+        "item.a|default(1)",
+    ] {
+        assert!(compile(source).is_ok(), "{source}");
     }
 }
