@@ -10,4 +10,5 @@ mod maintenance;
 mod night_on_call;
 pub(crate) mod notifiers;
 mod receivers;
+mod route_fields;
 mod watchdog;
