@@ -51,7 +51,7 @@ expect 0 ''
 [ -z "$(find "$work"/{.env,.applied,backup.jsonl,config} -perm -004)" ]
 [ -z "$(find "$work/config" ! -perm -040)" ]
 # Each image is built once, and alone.
-printf '%s\n' setup kafka registry api notifier state-service state-service-bans mine | diff - "$work/built"
+printf '%s\n' setup api notifier kafka registry state-service state-service-bans mine | diff - "$work/built"
 # If Compose cannot list the services, nothing is started.
 FAILS=listing expect 1 ''
 [ ! -e "$work/started-api" ]

@@ -67,6 +67,13 @@ const OF_VOTES: &[Change<'_>] = &[
         "'other'\n",
         Ok("DOWN DOWN DOWN"),
     ),
+    // The next row has no `hold`, so it shows that the votes decide again.
+    (
+        "hold",
+        "votes = 2",
+        "votes = 2, hold = true",
+        Ok("DOWN DOWN DOWN"),
+    ),
     ("freshness", "'2h'", "'30m'", Ok("UNDETERMINED")),
     // An expired vote does not come back, so these rows come after that one.
     (
