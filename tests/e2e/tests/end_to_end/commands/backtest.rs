@@ -83,7 +83,7 @@ async fn a_higher_quorum_would_have_spared_a_false_alarm() -> Result<()> {
         }
         api.delete("calm.example.com").await?;
         let look = async || Ok(api.state("real.example.com").await?.votes.len());
-        until("all votes count", TIMEOUT, look, |votes| *votes == 3).await?;
+        until("all votes count", TIMEOUT, look, |votes| *votes == 4).await?;
         let look = async || {
             Ok(
                 api.request(Method::GET, "/v1/incidents", None).await?.body["incidents"]
