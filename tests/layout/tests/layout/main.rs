@@ -48,6 +48,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "delivery",
             "leader",
             "watchdog",
+            "field_check",
             "application",
             "validation",
             "commands",
