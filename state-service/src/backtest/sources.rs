@@ -130,8 +130,12 @@ pub(super) fn topic<S: Scenario>(
                 .iter_mut()
                 .for_each(|replay| replay.set_mutes(mutes));
         }
+        // A misdated first record must not take effect at `from_ms`, where its report would seem to come from a fast clock.
+        let first_time_ms =
+            first_time_ms(&mut fetcher, topic, partition, &offsets, from_ms..future_ms)?;
+        let mut clock_ms = first_time_ms.unwrap_or(time.end);
         fetcher.assign(topic, partition, offsets.start)?;
-        let (mut is_done, mut heard, mut clock_ms) = (false, Instant::now(), from_ms);
+        let (mut is_done, mut heard) = (false, Instant::now());
         while !is_done {
             ensure!(
                 heard.elapsed() < READ_TIMEOUT,
@@ -189,6 +193,40 @@ pub(super) fn topic<S: Scenario>(
     }
     read.time.start = time.start.max(first_ms);
     Ok(read)
+}
+
+/// The first timestamp at these `offsets` that is `plausible`, in ms since 1970.
+fn first_time_ms(
+    fetcher: &mut Fetcher,
+    topic: &str,
+    partition: u32,
+    offsets: &Range<i64>,
+    plausible: Range<i64>,
+) -> anyhow::Result<Option<i64>> {
+    fetcher.assign(topic, partition, offsets.start)?;
+    let started = Instant::now();
+    let mut found = None;
+    while found.is_none() {
+        ensure!(
+            started.elapsed() < READ_TIMEOUT,
+            "partition {partition} of {topic} returns no records"
+        );
+        found = fetcher
+            .next(Duration::from_millis(20))
+            .iter()
+            .find_map(|fetched| match fetched {
+                Fetched::Record(of, record) if of == partition => {
+                    let at_ms = record
+                        .timestamp_ms
+                        .filter(|at_ms| plausible.contains(at_ms));
+                    (at_ms.is_some() || record.offset >= offsets.end).then_some(at_ms)
+                }
+                Fetched::End(end) if end.partition == partition => Some(None),
+                _ => None,
+            });
+    }
+    fetcher.unassign(topic, partition)?;
+    Ok(found.flatten())
 }
 
 /// Replays a recording. A report is processed at the time of its observation, wherever its line is.
