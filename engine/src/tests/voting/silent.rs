@@ -303,6 +303,29 @@ fn an_object_needs_no_voters_if_its_log_alone_can_raise_an_alarm() {
     assert_eq!(census.lost_voters.count, 0);
 }
 
+#[test]
+fn a_lone_finding_is_a_disagreement_unless_the_rules_expect_silence_from_the_others() {
+    for (quorum, others, expected) in [(0, "", 0), (0, "b", 1), (1, "", 1)] {
+        let mut site = Site::new(quorum);
+        site.send("a", UnderAttack, &CheckFields::default());
+        site.send(others, Clear, &CheckFields::default());
+        site.wait(10 * MINUTE);
+        site.0.commit();
+        let mut census = Census::new(VoterRules::default(), site.0.now_ms());
+        assert!(
+            census
+                .count_some(site.0.store(), &two_of_n(quorum), 10)
+                .unwrap()
+        );
+        let counts = census.agents["a"];
+        assert_eq!(
+            (counts.alone, counts.alone_for_long),
+            (1, expected),
+            "{quorum} {others:?}"
+        );
+    }
+}
+
 /// A short freshness would hide the pace, and a long one would make the random intervals too long for one.
 #[test]
 fn twins_agree_about_steady_votes() {

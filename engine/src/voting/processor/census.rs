@@ -131,6 +131,8 @@ impl Census {
         }
         let is_only_voter = voters == 1;
         let has_one_alarm = alarms == 1;
+        // With a quorum of 0, silence is no statement: sensors see different things, and report only their findings.
+        let is_uncontested = is_only_voter && object.is_normal();
         let long_ago_ms = self.at_ms.saturating_sub(freshness_ms.min(MAX_LEAD_MS));
         for (position, vote) in object.votes.iter().enumerate() {
             let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
@@ -143,8 +145,9 @@ impl Census {
             };
             let is_trouble = vote.counted && object.is_trouble(vote.verdict);
             let is_alone = has_one_alarm && is_trouble;
-            let is_alone_for_long =
-                is_alone && alone_since_ms(object, position).is_some_and(|ms| ms <= long_ago_ms);
+            let is_alone_for_long = is_alone
+                && !is_uncontested
+                && alone_since_ms(object, position).is_some_and(|ms| ms <= long_ago_ms);
             counts.fresh += u64::from(vote.counted);
             counts.muted += u64::from(is_muted);
             counts.alone += u64::from(is_alone);
