@@ -37,8 +37,10 @@ capabilities! {
     RealNumbers = 15,
     /// Rows with the pace of a vote, with an override that ends with its incident, and with signed reports from fast clocks.
     SenderTimes = 16,
-    /// Rows with a held alarm or its release, and with the fields of an open incident.
+    /// Rows with a held alarm or its release.
     HeldAlarms = 17,
+    /// Rows with the details of an incident, and commands that undo an action.
+    IncidentDetails = 17,
 }
 
 impl Capability {

@@ -35,6 +35,35 @@ impl<C: Command> Command for IfVersion<C> {
     }
 }
 
+/// A command that undoes an earlier one. The schemas of the commands that set or end an override, an acknowledgement or a silence have
+/// the field `undo`. This wrapper sets it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Undoing<C> {
+    /// The command that gives the object what it had before. Its operator is the one who had set that.
+    #[serde(flatten)]
+    pub command: C,
+    /// Who undoes what.
+    pub undo: Undo,
+}
+
+/// The action that a command undoes. The command is rejected if that action is no longer in force.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Undo {
+    /// Name of the operator who undoes it.
+    pub operator: String,
+    /// The `set_at_ms` of what the action has set; `None` if the action has ended something.
+    pub set_at_ms: Option<i64>,
+}
+
+impl<C: Command> Command for Undoing<C> {
+    const INDEX: usize = C::INDEX;
+    const NEEDS: Option<Capability> = Some(Capability::IncidentDetails);
+
+    fn object_id(&self) -> &str {
+        self.command.object_id()
+    }
+}
+
 /// Declares each command with the field that is the key of its record, and its schema. A command that the previous release lacks
 /// also `needs` a capability.
 macro_rules! commands {

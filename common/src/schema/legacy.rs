@@ -7,7 +7,12 @@ use crate::avro::{AvroError, Schema};
 /// Optional fields that may be missing from a stored record, in groups, the newest first. A record without one group is also
 /// without all newer ones.
 const LATER_FIELDS: [&[&str]; 3] = [
-    &["exact_peak_rate", "exact_rate", "ends_with_incident"],
+    &[
+        "exact_peak_rate",
+        "exact_rate",
+        "ends_with_incident",
+        "details",
+    ],
     &["fields"],
     &["kept_until_ms"],
 ];

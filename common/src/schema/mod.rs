@@ -52,6 +52,8 @@ pub use check::{CheckFields, InvalidCheck};
 pub use commands::*;
 pub use fields::{FieldValue, Fields};
 #[doc(inline)]
+pub use incident::details::{ActionKind, AgentFinding, IncidentAction, IncidentDetails};
+#[doc(inline)]
 pub use incident::records::{
     Event, FirstReport, INCIDENT_EVENT, INCIDENT_MESSAGE, Incident, IncidentEvent, IncidentMessage,
     Pause, Peak, Phase, RULE_FILE, RULES_IN_FORCE, RuleFile, RulesInForce, Taken,

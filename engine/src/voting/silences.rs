@@ -163,6 +163,10 @@ impl PatternSilences {
         self.silences.iter().find(|entry| entry.silence.id == id)
     }
 
+    pub(crate) fn contains(&self, id: &str) -> bool {
+        self.find(id).is_some()
+    }
+
     /// Is there a silence with this id whose patterns match the object?
     pub(crate) fn covers(&self, id: &str, object_id: &ParsedId<'_>) -> bool {
         self.find(id).is_some_and(|entry| entry.matches(object_id))

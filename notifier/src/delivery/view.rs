@@ -13,8 +13,8 @@ use jiff::{Timestamp, tz::TimeZone};
 use serde::Serialize;
 use uuid::Uuid;
 
-use self::fields::FieldsData;
 pub(super) use self::fields::SampleFields;
+use self::{fields::FieldsData, findings::FindingData};
 use crate::{
     config::Config,
     policy::{
@@ -26,6 +26,7 @@ use crate::{
 
 mod agent;
 mod fields;
+mod findings;
 mod outage;
 mod warning;
 
@@ -140,11 +141,14 @@ struct ObjectData {
     before: Option<String>,
     /// Since when the alarm pauses.
     paused: Option<String>,
-    /// Who took the incident first, as in `ann after 2 min`.
+    /// Who has taken the incident, as in `ann after 2 min`.
     taken: Option<String>,
     /// Earlier incidents whose end the recipient was not told of.
     earlier: Option<String>,
     evidence: Option<String>,
+    /// Does `evidence` have a number?
+    is_measured: bool,
+    findings: Vec<FindingData>,
     /// `false` if the evidence may be outdated; see [`FRESH_MS`]. The subject then does not show it.
     #[serde(skip)]
     is_fresh: bool,
@@ -457,6 +461,8 @@ impl ObjectData {
                 _ if is_fresh => measured,
                 _ => measured.map(|text| format!("{text} up to {}", clock.show(state.since_ms))),
             },
+            is_measured: rate(&item.evidence).or(rate(&item.present)).is_some(),
+            findings: FindingData::all(&item.findings, clock, amount),
             agents: agents(state, item.votes()).filter(|_| item.is_object()),
             counted: (item.counted_ms.is_none()).then(|| clock.show(state.since_ms)),
             reason: match &why {

@@ -1,4 +1,4 @@
-//! Asks the state service for the present votes, and for the cause that most of them give. A state has only those at its last transition, and further agents often
+//! Asks the state service for the present votes and findings. A state has only those at its last transition, and further agents often
 //! agree a moment later.
 
 use std::{
@@ -9,18 +9,10 @@ use std::{
 use anyhow::Result;
 use common::{http::access::Access, schema::ObjectState};
 use futures_util::future::try_join_all;
-use serde_json::Value;
 use tokio::{runtime::Handle, time::timeout};
 
 use super::{comparison, service::ServiceClient};
-use crate::{
-    config::Config,
-    policy::{
-        incident::count_votes,
-        notice::{Notice, PresentObject},
-    },
-    routing::path_segment,
-};
+use crate::{config::Config, policy::notice::Notice};
 
 /// All notices that are written together wait for the responses, but at most for this time in all.
 const MAX_WAIT: Duration = Duration::from_secs(2);
@@ -46,7 +38,7 @@ struct Batch {
     at_ms: i64,
     waited: Duration,
     /// `None` for an object that the service does not know.
-    objects: HashMap<String, Option<PresentObject>>,
+    objects: HashMap<String, Option<ObjectState>>,
 }
 
 impl<'a> LiveVotes<'a> {
@@ -98,36 +90,10 @@ impl<'a> LiveVotes<'a> {
             Some(client) => &*client,
             none => none.insert(ServiceClient::new(self.config, self.access)?),
         };
-        let objects = ids.into_iter().map(|id| object(client, id));
+        let objects = ids.into_iter().map(|id| comparison::state(client, id));
         self.batch.objects.extend(try_join_all(objects).await?);
         Ok(())
     }
-}
-
-async fn object(client: &ServiceClient, id: String) -> Result<(String, Option<PresentObject>)> {
-    let (id, Some(state)) = comparison::state(client, id.clone()).await? else {
-        return Ok((id, None));
-    };
-    let kind = match may_be_outvoted(&state) {
-        true => most_frequent_kind(client, &id).await?,
-        false => None,
-    };
-    Ok((id, Some(PresentObject { state, kind })))
-}
-
-/// The evidence has the kind of the highest measurement. Unless that is a rate, two other agents can outvote it.
-fn may_be_outvoted(state: &ObjectState) -> bool {
-    let (agreeing, _) = count_votes(state);
-    let has_kind = state.evidence.iter().any(|one| one.kind.is_some());
-    state.unit.is_some() && has_kind && agreeing >= 3
-}
-
-async fn most_frequent_kind(client: &ServiceClient, id: &str) -> Result<Option<String>> {
-    let path = format!("/v1/alarms?search={}", path_segment(id));
-    let page: Value = client.get(&path, None).await?;
-    let mut alarms = page["objects"].as_array().into_iter().flatten();
-    let own = alarms.find(|alarm| alarm["object_id"] == id);
-    Ok(own.and_then(|alarm| alarm["kind"].as_str().map(str::to_owned)))
 }
 
 #[cfg(test)]

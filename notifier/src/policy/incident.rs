@@ -371,6 +371,9 @@ pub(super) fn shorten(state: &mut ObjectState) {
     if let Some(incident) = &mut state.incident {
         incident.agents.truncate(1);
         incident.pauses = Vec::new();
+        if let Some(details) = &mut incident.details {
+            details.actions = Vec::new();
+        }
         texts.extend(incident.taken.iter_mut().flat_map(|t| &mut t.operator));
     }
     for text in texts {

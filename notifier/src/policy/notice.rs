@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use common::schema::{
-    Basis, Evidence, ObjectState, Severity, Taken, UNDETERMINED, incident::shortened,
+    AgentFinding, Basis, Evidence, IncidentDetails, ObjectState, Severity, Taken, UNDETERMINED,
 };
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,8 @@ pub(crate) const MAX_LISTED: usize = 500;
 pub(super) const MAX_OBJECTS: usize = 5_000;
 /// Maximum number of alerts in one notice to a webhook or an Alertmanager, which get the whole state of each.
 pub(super) const MAX_ALERTS: usize = 1_000;
+/// Maximum number of objects in a notice that has their findings.
+const MAX_WITH_FINDINGS: usize = 5;
 /// Maximum size of the fields of all objects in one notice, in bytes of JSON, so that the row of a recipient fits into a Kafka
 /// record. The objects after that have no fields.
 const MAX_FIELD_BYTES: usize = 100_000;
@@ -110,8 +112,11 @@ pub(crate) struct NoticeItem {
     /// Is the incident over only because its alerts have expired?
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_expired: bool,
-    /// Who took the incident first, and when.
+    /// Who has taken the incident, and when.
     pub taken: Option<Taken>,
+    /// What each agent has found. Empty if the notice has many objects.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<AgentFinding>,
     /// Earlier incidents of the object whose end the recipient was not told of.
     pub earlier: Option<MissedIncidents>,
     /// What the agents measured during the incident.
@@ -136,14 +141,6 @@ pub(crate) struct NoticeItem {
     pub is_acknowledgement: bool,
     #[serde(default, rename = "agent", skip_serializing_if = "Subject::is_object")]
     pub subject: Subject,
-}
-
-/// What the state service says about an object when a notice is written.
-#[derive(Debug, Clone)]
-pub(crate) struct PresentObject {
-    pub state: ObjectState,
-    /// The kind of trouble that most agents give, if the service was asked for it.
-    pub kind: Option<String>,
 }
 
 /// The parts by which pagers recognise an alert. They stay the same from its beginning to its end.
@@ -235,6 +232,7 @@ impl RecipientCase<'_> {
             lost_alarm: tracked.lost_alarm().map(str::to_owned),
             has_expired: tracked.has_expired && !is_open && state.verdict != DELETED,
             taken: incident.as_ref().and_then(|i| i.taken.clone()),
+            findings: Vec::new(),
             earlier: known.earlier.clone(),
             evidence: tracked.evidence.clone(),
             present: None,
@@ -254,6 +252,9 @@ impl RecipientCase<'_> {
             subject: tracked.subject.clone(),
             state,
         };
+        if let Some(details) = incident.as_ref().and_then(|own| own.details.as_ref()) {
+            item.take_details(details);
+        }
         let is_same = known.verdict.as_ref() == Some(&item.state.verdict);
         let words = match reason {
             // The archive has no incidents of agents or outages.
@@ -388,13 +389,15 @@ impl Notice {
             notice.items.push(item);
         }
         notice.items.truncate(listed);
-        notice.limit_fields();
+        notice.limit_size();
         notice
     }
 
-    fn limit_fields(&mut self) {
+    fn limit_size(&mut self) {
+        let has_few_objects = self.covers.len() <= MAX_WITH_FINDINGS;
         let mut bytes = 0;
         for item in &mut self.items {
+            item.findings.retain(|_| has_few_objects);
             item.state.fields.take_if(|fields| {
                 bytes += serde_json::to_vec(fields).map_or(0, |json| json.len());
                 bytes > MAX_FIELD_BYTES
@@ -426,14 +429,14 @@ impl Notice {
     }
 
     /// Replaces the votes of each object by its `present` ones.
-    pub(crate) fn count_votes<'p>(&mut self, present: impl Fn(&str) -> Option<&'p PresentObject>) {
+    pub(crate) fn count_votes<'p>(&mut self, present: impl Fn(&str) -> Option<&'p ObjectState>) {
         let is_alone = self.covers.len() == 1;
         for item in self.items.iter_mut().filter(|item| item.is_object()) {
             if let Some(object) = present(&item.state.object_id) {
                 item.take_votes(object, is_alone, self.at_ms);
             }
         }
-        self.limit_fields();
+        self.limit_size();
     }
 
     /// A notice has either outages and warnings of the watchdog, or other subjects.
@@ -469,9 +472,8 @@ impl Notice {
 }
 
 impl NoticeItem {
-    /// Does nothing unless the `present` state is the one in the item, or follows it with the same verdict.
-    fn take_votes(&mut self, present: &PresentObject, is_alone: bool, now_ms: i64) {
-        let state = &present.state;
+    /// Does nothing unless the present `state` is the one in the item, or follows it with the same verdict.
+    fn take_votes(&mut self, state: &ObjectState, is_alone: bool, now_ms: i64) {
         let is_same = state.verdict == self.state.verdict && state.basis == self.state.basis;
         if !is_same || state.version < self.state.version {
             return;
@@ -484,10 +486,28 @@ impl NoticeItem {
             self.state.votes.clone_from(&state.votes);
             shorten(&mut self.state);
         }
-        let kind = present.kind.as_deref().map(shortened);
-        if kind.is_some() && kind != self.evidence.as_ref().and_then(|one| one.kind.as_deref()) {
+        if let Some(details) = state
+            .incident
+            .as_ref()
+            .and_then(|open| open.details.as_ref())
+        {
+            self.take_details(details);
+        }
+    }
+
+    /// Takes the findings and their cause. The end of an incident is reported with the fields of its alarm.
+    fn take_details(&mut self, details: &IncidentDetails) {
+        self.findings.clone_from(&details.findings);
+        if self.level() == Level::Normal && details.fields.is_some() {
+            self.state.fields.clone_from(&details.fields);
+        }
+        // The strongest attack matters most, but the slowest monitor does not know the cause best.
+        let is_settled = |own: &Evidence| {
+            own.kind == details.cause || self.state.unit.is_none() && own.measured().is_some()
+        };
+        if details.cause.is_some() && !self.evidence.as_ref().is_some_and(is_settled) {
             // The measurement belongs to the other kind.
-            self.evidence = Some(Evidence::new(kind.map(str::to_owned), None));
+            self.evidence = Some(Evidence::new(details.cause.clone(), None));
         }
     }
 

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 
 use common::schema::ObjectState;
 
-use super::notice::{Notice, NoticeEntry, PresentObject};
+use super::notice::{Notice, NoticeEntry};
 use crate::routing::{Level, RouteTarget};
 
 /// The present states, by object id; `None` for an object that the state service does not know.
@@ -48,11 +48,7 @@ impl Notice {
         for item in &mut self.items {
             item.present = None;
         }
-        let mut objects = HashMap::new();
-        for state in present.values().flatten().cloned() {
-            objects.insert(state.object_id.clone(), PresentObject { state, kind: None });
-        }
-        self.count_votes(|id| objects.get(id));
+        self.count_votes(|id| present.get(id)?.as_ref());
     }
 }
 

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::objects::{
     ObjectError,
-    bulk::{BulkCommand, BulkResult, Replaced},
+    bulk::{BulkCommand, BulkResult, BulkUndo, Replaced},
     commands::{CommandArguments, OperatorCommand},
     execute::{Precondition, WriteReceipt},
 };
@@ -243,6 +243,7 @@ pub(super) struct BulkRequest {
     /// Should `ACKNOWLEDGE` also replace existing acknowledgements?
     #[serde(default)]
     take_over: bool,
+    undo: Option<BulkUndo>,
 }
 
 /// Body of the response to a request that changes many objects.
@@ -263,6 +264,9 @@ struct BulkOutcome {
     /// The position of the command, if it was written.
     #[serde(skip_serializing_if = "Option::is_none")]
     position: Option<String>,
+    /// When the command was issued, in ms since 1970, if it was written. An undo names the command by this time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    issued_at_ms: Option<i64>,
     /// What is wrong, if the command has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     detail: Option<String>,
@@ -270,6 +274,11 @@ struct BulkOutcome {
 
 impl BulkOutcome {
     fn new(object_id: String, result: BulkResult) -> Self {
+        let issued_at_ms = result
+            .receipt
+            .as_ref()
+            .ok()
+            .and_then(|one| one.issued_at_ms);
         let (status, position, detail) = match result.receipt.map_err(Problem::from) {
             Ok(receipt) => (receipt.status(), Some(receipt.position.to_string()), None),
             Err(problem) => (problem.status(), None, Some(problem.detail().to_owned())),
@@ -279,6 +288,7 @@ impl BulkOutcome {
             status: status.as_u16(),
             before: result.before,
             position,
+            issued_at_ms,
             detail,
         }
     }
@@ -305,6 +315,7 @@ pub(super) async fn bulk(
             ..CommandArguments::default()
         },
         take_over: body.take_over,
+        undo: body.undo,
         deadline: request.deadline,
     };
     let results = app.objects.execute_all(&body.objects, &command).await?;

@@ -5,14 +5,14 @@ use std::time::Duration;
 use common::{
     process::text::printable,
     schema::{
-        Phase,
+        ActionKind, Fields, IncidentDetails, Phase,
         number::{join_rate, label, readable},
         with_unit,
     },
 };
 use jiff::Timestamp;
 
-use super::timeline::{Timeline, TimelineEvent};
+use super::timeline::{Timeline, TimelineEvent, measured_peak};
 
 impl Timeline {
     /// The timeline as a heading, a list of facts and a table. Times are in UTC. `unit` is that of the
@@ -40,7 +40,8 @@ impl Timeline {
             format!("# {verdict}: {object}\n"),
             format!("- Status: {status}"),
         ];
-        if let Some(peak) = &incident.peak {
+        lines.extend(incident.details.iter().flat_map(facts));
+        if let Some(peak) = measured_peak(incident) {
             lines.push(format!(
                 "- Peak: {}",
                 measured(peak.kind.as_deref(), peak.measured(), unit)
@@ -58,14 +59,8 @@ impl Timeline {
                 operator(taken.operator.as_deref()),
                 span(incident.began_ms, taken.at_ms),
             );
-            let note = taken
-                .note
-                .as_deref()
-                .map(|note| format!(": {}", code(note)));
-            lines.push(format!(
-                "- Acknowledged by {by} after {after}{}",
-                note.unwrap_or_default()
-            ));
+            let fact = format!("- Acknowledged by {by} after {after}");
+            lines.push(with_note(fact, taken.note.as_deref()));
         }
         lines.push(format!("- Incident: {}\n", incident.id));
         lines.push("| time (UTC) | what happened |\n|---|---|".to_owned());
@@ -78,10 +73,45 @@ impl Timeline {
     }
 }
 
+/// The cause and the fields of an incident, as items of a list.
+fn facts(details: &IncidentDetails) -> Vec<String> {
+    let mut lines = Vec::from_iter(
+        details
+            .cause
+            .iter()
+            .map(|cause| format!("- Cause: {}", code(cause))),
+    );
+    for (name, value) in details.fields.iter().flat_map(Fields::iter) {
+        lines.push(format!("- {}: {}", code(name), code(&value.to_string())));
+    }
+    let forgotten = details
+        .action_count
+        .saturating_sub_unsigned(details.actions.len() as u64);
+    if forgotten > 0 {
+        lines.push(format!(
+            "- Earlier actions of operators, of which only acknowledgements are listed: {forgotten}"
+        ));
+    }
+    lines
+}
+
 fn describe(what: &TimelineEvent, at_ms: i64, unit: &str) -> String {
     match what {
         TimelineEvent::FirstReport { agent_id } => format!("{} saw it first", code(agent_id)),
         TimelineEvent::Began => "the alarm began".to_owned(),
+        TimelineEvent::Finding {
+            agent_id,
+            verdict,
+            kind,
+            rate,
+        } => {
+            let verdict = verdict.as_deref().map(|name| name.replace('_', " "));
+            let parts = verdict
+                .into_iter()
+                .chain([measured(kind.as_deref(), *rate, unit)]);
+            let parts = Vec::from_iter(parts.filter(|part| !part.is_empty()));
+            format!("{} reported {}", code(agent_id), parts.join(": "))
+        }
         TimelineEvent::Peak {
             kind,
             rate,
@@ -97,18 +127,72 @@ fn describe(what: &TimelineEvent, at_ms: i64, unit: &str) -> String {
             until_ms: Some(until_ms),
         } => format!("the agents were silent for {}", span(at_ms, *until_ms)),
         TimelineEvent::AgentsSilent { until_ms: None } => "the agents fell silent".to_owned(),
-        TimelineEvent::Taken { operator: by } => {
-            format!("{} acknowledged it", operator(by.as_deref()))
+        TimelineEvent::Taken { operator: by, note } => with_note(
+            format!("{} acknowledged it", operator(by.as_deref())),
+            note.as_deref(),
+        ),
+        TimelineEvent::Action {
+            action,
+            operator: by,
+            note,
+            target,
+            expires_at_ms,
+            is_undo,
+        } => {
+            let deed = deed(*action, target.as_deref(), *is_undo);
+            let until = expires_at_ms.map(|end_ms| format!(" until {}", time(end_ms)));
+            let text = format!(
+                "{} {deed}{}",
+                operator(by.as_deref()),
+                until.unwrap_or_default()
+            );
+            with_note(text, note.as_deref())
         }
         TimelineEvent::Notified { recipient, news } => {
             format!("{} was notified: {}", code(recipient), code(news))
         }
         TimelineEvent::Ended => "the alarm ended".to_owned(),
         TimelineEvent::Over => "the incident was over".to_owned(),
-        TimelineEvent::Released { operator } => format!("{} released the alarm", code(operator)),
+        TimelineEvent::Released { operator, note } => with_note(
+            format!("{} released the alarm", code(operator)),
+            note.as_deref(),
+        ),
         TimelineEvent::Deleted { operator: by } => {
             format!("{} deleted the object", operator(by.as_deref()))
         }
+    }
+}
+
+/// What an operator did, as the rest of a sentence.
+fn deed(action: ActionKind, target: Option<&str>, is_undo: bool) -> String {
+    let named = operator(target);
+    let verdict = target.unwrap_or_default().replace('_', " ");
+    match (action, is_undo) {
+        (ActionKind::Acknowledge, false) => "acknowledged it".to_owned(),
+        (ActionKind::Acknowledge, true) => format!("undid an action, so {named} has it again"),
+        (ActionKind::ClearAcknowledgement, false) => "ended the acknowledgement".to_owned(),
+        (ActionKind::ClearAcknowledgement, true) => "undid the acknowledgement".to_owned(),
+        (ActionKind::Silence, false) => "silenced it".to_owned(),
+        (ActionKind::Silence, true) => {
+            format!("undid an action, so the silence of {named} applies again")
+        }
+        (ActionKind::ClearSilence, false) => "ended the silence".to_owned(),
+        (ActionKind::ClearSilence, true) => "undid the silence".to_owned(),
+        (ActionKind::SetState, false) => format!("set it to {verdict}"),
+        (ActionKind::SetState, true) => format!("undid an action, so it is set to {verdict} again"),
+        (ActionKind::ClearOverride, false) => "ended the override".to_owned(),
+        (ActionKind::ClearOverride, true) => "undid the override".to_owned(),
+        (ActionKind::Release, _) => "released the alarm".to_owned(),
+        (ActionKind::WithdrawVote, _) => format!("withdrew the vote of {named}"),
+        (ActionKind::MuteAgent, _) => format!("muted {named}"),
+        (ActionKind::UnmuteAgent, _) => format!("ended the mute of {named}"),
+    }
+}
+
+fn with_note(text: String, note: Option<&str>) -> String {
+    match note {
+        Some(note) => format!("{text}: {}", code(note)),
+        None => text,
     }
 }
 

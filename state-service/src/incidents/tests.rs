@@ -1,5 +1,6 @@
 use common::schema::{
-    Event, FirstReport, Incident, Phase, Severity, Taken, incident::IncidentInput,
+    ActionKind, Event, Fields, FirstReport, Incident, IncidentAction, IncidentDetails, Phase,
+    Severity, Taken, incident::IncidentInput, incident::ReportedFinding,
 };
 use expect_test::expect;
 
@@ -236,4 +237,82 @@ fn a_story_tells_everything_in_order_and_keeps_texts_as_text() {
         "{after_reset}"
     );
     assert!(Timeline::of(entries(&[]), None).is_none());
+}
+
+#[test]
+fn a_timeline_says_what_each_agent_found_and_who_acted() {
+    let mut details = IncidentDetails {
+        fields: Some(Fields::new().with("team", "<shop>")),
+        ..IncidentDetails::default()
+    };
+    for (agent_id, kind, at_s) in [
+        ("falco", "reverse shell", -9),
+        ("wazuh", "rootkit", 0),
+        ("ids", "rootkit", 5),
+    ] {
+        details.add_finding(ReportedFinding {
+            agent_id,
+            verdict: Some("COMPROMISED"),
+            kind: Some(kind),
+            rate: None,
+            at_ms: T0 + at_s * 1_000,
+        });
+    }
+    let action =
+        |kind, operator, at_s: i64| IncidentAction::new(kind, Some(operator), T0 + at_s * 1_000);
+    let mut undo = action(ActionKind::Acknowledge, "bob", 30).with_target(Some("ann"));
+    undo.is_undo = true;
+    for done in [
+        action(ActionKind::Acknowledge, "ann", 10).with_terms(Some("on it"), None),
+        action(ActionKind::Acknowledge, "bob", 20),
+        undo,
+        action(ActionKind::Silence, "ann", 40).with_terms(None, Some(T0 + 3_600_000)),
+        action(ActionKind::ClearSilence, "eve", 50),
+        action(ActionKind::WithdrawVote, "ann", 60).with_target(Some("ids")),
+        action(ActionKind::Release, "ann", 70).with_terms(Some("rebuilt"), None),
+    ] {
+        details.add_action(done);
+    }
+    let mut incident = Incident::begin(b"web-1", "COMPROMISED", Severity::Critical, T0);
+    incident.measure(Some("reverse shell"), None, T0);
+    incident.details = Some(details);
+    incident.close(T0 + 70_000);
+    let events = [
+        (Event::Began, 0),
+        (Event::Taken, 10),
+        (Event::Taken, 20),
+        (Event::Taken, 30),
+        (Event::Over, 70),
+    ];
+    let entries = events.map(|(what, at_s)| {
+        ArchiveEntry::Event(Box::new(IncidentEvent {
+            operator: Some("ann".into()),
+            ..event("web-1", what, T0 + at_s * 1_000, &incident)
+        }))
+    });
+    let timeline = Timeline::of(entries.into(), None).unwrap();
+    expect![[r#"
+        # COMPROMISED: `web-1`
+
+        - Status: over; it lasted 1m 10s
+        - Cause: `rootkit`
+        - `team`: `<shop>`
+        - Incident: 1798167600000-666fc22e095c221f
+
+        | time (UTC) | what happened |
+        |---|---|
+        | 2026-12-25 02:59:51 | `falco` reported COMPROMISED: `reverse shell` |
+        | 2026-12-25 03:00:00 | `wazuh` reported COMPROMISED: `rootkit` |
+        | 2026-12-25 03:00:00 | the alarm began |
+        | 2026-12-25 03:00:05 | `ids` reported COMPROMISED: `rootkit` |
+        | 2026-12-25 03:00:10 | `ann` acknowledged it: `on it` |
+        | 2026-12-25 03:00:20 | `bob` acknowledged it |
+        | 2026-12-25 03:00:30 | `bob` undid an action, so `ann` has it again |
+        | 2026-12-25 03:00:40 | `ann` silenced it until 2026-12-25 04:00:00 |
+        | 2026-12-25 03:00:50 | `eve` ended the silence |
+        | 2026-12-25 03:01:00 | `ann` withdrew the vote of `ids` |
+        | 2026-12-25 03:01:10 | the alarm ended |
+        | 2026-12-25 03:01:10 | `ann` released the alarm: `rebuilt` |
+    "#]]
+    .assert_eq(&timeline.markdown("/s"));
 }

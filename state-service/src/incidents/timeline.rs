@@ -1,6 +1,8 @@
 //! The timeline of one incident: all that happened, in the order of time. This code is pure.
 
-use common::schema::{Event, Incident, IncidentEvent, Phase};
+use common::schema::{
+    ActionKind, Event, Incident, IncidentAction, IncidentEvent, IncidentMessage, Peak, Phase,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -32,6 +34,13 @@ pub(super) enum TimelineEvent {
         agent_id: String,
     },
     Began,
+    /// What one agent has found.
+    Finding {
+        agent_id: String,
+        verdict: Option<String>,
+        kind: Option<String>,
+        rate: Option<f64>,
+    },
     Peak {
         kind: Option<String>,
         rate: Option<i64>,
@@ -47,6 +56,16 @@ pub(super) enum TimelineEvent {
     },
     Taken {
         operator: Option<String>,
+        note: Option<String>,
+    },
+    /// An action of an operator that has no event of its own.
+    Action {
+        action: ActionKind,
+        operator: Option<String>,
+        note: Option<String>,
+        target: Option<String>,
+        expires_at_ms: Option<i64>,
+        is_undo: bool,
     },
     #[serde(rename = "TOLD")]
     Notified {
@@ -58,6 +77,7 @@ pub(super) enum TimelineEvent {
     /// An operator has ended a held alarm, and with it the incident.
     Released {
         operator: String,
+        note: Option<String>,
     },
     Deleted {
         operator: Option<String>,
@@ -99,43 +119,117 @@ impl Timeline {
     /// Builds the timeline from the records of an incident. `open` is the incident as its object has it now, if it is still
     /// open. Returns `None` if the state service has written none of the records.
     pub(crate) fn of(entries: Vec<ArchiveEntry>, open: Option<Incident>) -> Option<Self> {
-        let (mut later, mut last) = (Vec::new(), None);
-        for entry in entries {
-            match entry {
-                ArchiveEntry::Message(message) => later.push((
-                    message.at_ms,
-                    TimelineEvent::Notified {
-                        recipient: message.recipient,
-                        news: message.news,
-                    },
-                )),
-                ArchiveEntry::Event(event) => {
-                    let operator = event.operator.clone();
-                    let what = match event.event {
-                        Event::Began => None,
-                        Event::Taken => Some(TimelineEvent::Taken { operator }),
-                        Event::Over => Some(match operator {
-                            Some(operator) => TimelineEvent::Released { operator },
-                            None => TimelineEvent::Over,
-                        }),
-                        Event::Deleted => Some(TimelineEvent::Deleted { operator }),
-                    };
-                    later.extend(what.map(|what| (event.at_ms, what)));
-                    last = Some(*event);
-                }
-            }
-        }
+        let last = entries.iter().rev().find_map(|entry| match entry {
+            ArchiveEntry::Event(event) => Some(IncidentEvent::clone(event)),
+            ArchiveEntry::Message(_) => None,
+        });
         let mut listed = ListedIncident::over(last?);
         listed.incident = open.unwrap_or(listed.incident);
-        let steps = steps_in(&listed.incident).into_iter().chain(later);
+        let incident = &listed.incident;
+        let actions = incident
+            .details
+            .as_ref()
+            .map_or(&[][..], |all| &all.actions);
+        let archived = entries
+            .into_iter()
+            .filter_map(|entry| archived_step(entry, actions));
+        let steps = steps_in(incident)
+            .into_iter()
+            .chain(actions.iter().map(action_step))
+            .chain(archived);
         let mut steps: Vec<TimelineEntry> = steps
             .map(|(at_ms, what)| TimelineEntry { at_ms, what })
             .collect();
-        steps.sort_by_key(|step| step.at_ms);
+        // An action comes before its effects, which have the same time.
+        steps.sort_by_key(|step| (step.at_ms, !step.what.is_cause()));
         // A notifier that crashes can record a message twice.
         steps.dedup();
         Some(Self { listed, steps })
     }
+}
+
+impl TimelineEvent {
+    fn is_cause(&self) -> bool {
+        matches!(
+            self,
+            Self::FirstReport { .. }
+                | Self::Finding { .. }
+                | Self::Action { .. }
+                | Self::Taken { .. }
+        )
+    }
+}
+
+/// What a record of the archive adds to the `actions` that the incident has kept.
+fn archived_step(entry: ArchiveEntry, actions: &[IncidentAction]) -> Option<(i64, TimelineEvent)> {
+    let IncidentEvent {
+        event,
+        at_ms,
+        operator,
+        ..
+    } = match entry {
+        ArchiveEntry::Event(event) => *event,
+        ArchiveEntry::Message(IncidentMessage {
+            recipient,
+            news,
+            at_ms,
+            ..
+        }) => {
+            return Some((at_ms, TimelineEvent::Notified { recipient, news }));
+        }
+    };
+    let is_kept = |kind| {
+        actions
+            .iter()
+            .any(|one| one.action == kind && one.at_ms == at_ms)
+    };
+    let what = match (event, operator) {
+        (Event::Began, _) => return None,
+        (Event::Taken, _) if is_kept(ActionKind::Acknowledge) => return None,
+        (Event::Taken, operator) => TimelineEvent::Taken {
+            operator,
+            note: None,
+        },
+        (Event::Over, Some(_)) if is_kept(ActionKind::Release) => return None,
+        (Event::Over, Some(operator)) => TimelineEvent::Released {
+            operator,
+            note: None,
+        },
+        (Event::Over, None) => TimelineEvent::Over,
+        (Event::Deleted, operator) => TimelineEvent::Deleted { operator },
+    };
+    Some((at_ms, what))
+}
+
+fn action_step(done: &IncidentAction) -> (i64, TimelineEvent) {
+    let IncidentAction {
+        action,
+        at_ms,
+        operator,
+        note,
+        target,
+        expires_at_ms,
+        is_undo,
+    } = done.clone();
+    let what = match (action, operator) {
+        (ActionKind::Acknowledge, operator) if !is_undo => TimelineEvent::Taken { operator, note },
+        (ActionKind::Release, Some(operator)) => TimelineEvent::Released { operator, note },
+        (action, operator) => TimelineEvent::Action {
+            action,
+            operator,
+            note,
+            target,
+            expires_at_ms,
+            is_undo,
+        },
+    };
+    (at_ms, what)
+}
+
+/// The peak of an incident, unless it is only the text of one of its findings.
+pub(super) fn measured_peak(incident: &Incident) -> Option<&Peak> {
+    let peak = incident.peak.as_ref();
+    peak.filter(|peak| peak.rate.is_some() || incident.details.is_none())
 }
 
 /// What the incident itself knows, with the times.
@@ -145,8 +239,17 @@ fn steps_in(incident: &Incident) -> Vec<(i64, TimelineEvent)> {
         let agent_id = first.agent_id.clone();
         steps.push((first.at_ms, TimelineEvent::FirstReport { agent_id }));
     }
+    for finding in incident.details.iter().flat_map(|all| &all.findings) {
+        let event = TimelineEvent::Finding {
+            agent_id: finding.agent_id.clone(),
+            verdict: finding.verdict.clone(),
+            kind: finding.kind.clone(),
+            rate: finding.rate,
+        };
+        steps.push((finding.at_ms, event));
+    }
     steps.push((incident.began_ms, TimelineEvent::Began));
-    if let Some(peak) = &incident.peak {
+    if let Some(peak) = measured_peak(incident) {
         let event = TimelineEvent::Peak {
             kind: peak.kind.clone(),
             rate: peak.rate,

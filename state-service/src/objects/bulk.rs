@@ -1,14 +1,17 @@
 //! Executes the same command for many objects. Each object gets its own record, and its own result.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use common::schema::{
     Acknowledgement, Action, ClearAcknowledgement, ClearOverride, ClearSilence, Override,
-    SetAcknowledgement, SetSilence, SetState, Silence,
+    SetAcknowledgement, SetSilence, SetState, Silence, Undo,
 };
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{
     ObjectError, ObjectResult, ObjectService,
@@ -31,7 +34,44 @@ pub(crate) struct BulkCommand {
     pub(crate) arguments: CommandArguments,
     /// Does an acknowledgement also replace existing ones?
     pub(crate) take_over: bool,
+    pub(crate) undo: Option<BulkUndo>,
     pub(crate) deadline: Option<Instant>,
+}
+
+/// The actions that a request undoes. An object is changed only if its action is still in force.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(rename = "Undo", deny_unknown_fields)]
+pub(crate) struct BulkUndo {
+    /// For each object, the `issued_at_ms` of the action; null if the action has ended something.
+    set_at_ms: BTreeMap<String, Option<i64>>,
+    /// The operator of the acknowledgement, silence or override that the request gives back.
+    restores: Option<String>,
+}
+
+impl BulkCommand {
+    /// The arguments for one of the objects.
+    fn arguments_for(&self, id: &str) -> ObjectResult<CommandArguments> {
+        let mut arguments = self.arguments.clone();
+        if let Some(undo) = &self.undo {
+            let operator = arguments.operator.take();
+            let set_at_ms = undo.set_at_ms.get(id).copied();
+            arguments.undo = Some(Undo {
+                operator: operator.ok_or_else(|| {
+                    ObjectError::invalid("an undo needs the name of the operator")
+                })?,
+                set_at_ms: set_at_ms.ok_or_else(|| {
+                    ObjectError::invalid("the object is missing in undo.set_at_ms")
+                })?,
+            });
+            arguments.operator.clone_from(&undo.restores);
+        }
+        Ok(arguments)
+    }
+
+    /// Must an object be skipped if it has an acknowledgement?
+    fn needs_free_object(&self) -> bool {
+        self.action == Action::Acknowledge && !self.take_over && self.undo.is_none()
+    }
 }
 
 /// The result of a [`BulkCommand`] for one object.
@@ -68,7 +108,12 @@ impl ObjectService {
                 "SET_STATE needs a verdict, and no other action takes one".to_owned(),
             ));
         }
-        let texts = [&arguments.operator, &arguments.note].into_iter().flatten();
+        let restored = command.undo.iter().flat_map(|undo| &undo.restores);
+        let texts = arguments
+            .operator
+            .iter()
+            .chain(&arguments.note)
+            .chain(restored);
         if texts.map(String::len).sum::<usize>() > MAX_TEXT_BYTES {
             return Err(ObjectError::Invalid(format!(
                 "operator and note: at most {MAX_TEXT_BYTES} bytes"
@@ -100,6 +145,7 @@ impl ObjectService {
         before: &mut Option<Replaced>,
     ) -> ObjectResult<WriteReceipt> {
         check_id(id, self.max_object_id_bytes)?;
+        let args = command.arguments_for(id)?;
         let id = &self.stored_id(id.to_owned(), Duration::ZERO).await?;
         let state = self.current_state(id).await?;
         let version = state.as_ref().map_or(0, |state| state.version);
@@ -110,11 +156,10 @@ impl ObjectService {
             }
             Action::Silence | Action::ClearSilence => state.silence.map(Replaced::Silence),
         });
-        let must_be_free = command.action == Action::Acknowledge && !command.take_over;
+        let must_be_free = command.needs_free_object();
         if must_be_free && before.is_some() {
             return Err(ObjectError::AlreadyAcknowledged);
         }
-        let args = command.arguments.clone();
         let deadline = command.deadline;
         // A condition makes the request wait, so it is set only if the client has asked to wait.
         let condition =
@@ -128,6 +173,11 @@ impl ObjectService {
             Action::Silence => self.execute::<SetSilence>(id, args, condition, deadline).boxed(),
             Action::ClearSilence => self.execute::<ClearSilence>(id, args, condition, deadline).boxed(),
         };
-        execution.await
+        execution.await.map_err(|error| match error {
+            ObjectError::VersionChanged(why) if command.undo.is_some() => {
+                ObjectError::TooLateToUndo(why)
+            }
+            other => other,
+        })
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! To offer a command in the API, add it to `operator_commands!` here, and add a route in `api/routes.rs`.
 
-use common::schema::{self, Command};
+use common::schema::{self, Command, Undo};
 
 use super::{ObjectError, ObjectResult, scenario::AnyScenario};
 
@@ -21,6 +21,8 @@ pub(crate) struct CommandArguments {
     pub(crate) note: Option<String>,
     /// How long the effect lasts, such as `15m`.
     pub(crate) expires_in: Option<String>,
+    /// Set if the command undoes an action.
+    pub(crate) undo: Option<Undo>,
 }
 
 /// A command that the API accepts.
@@ -31,6 +33,9 @@ pub(crate) trait OperatorCommand: Command + Sized + Send + Sync + 'static {
         id: String,
         arguments: CommandArguments,
     ) -> ObjectResult<Self>;
+
+    /// When the command was created, in ms since 1970.
+    fn issued_at_ms(&self) -> i64;
 }
 
 /// Implements [`OperatorCommand`]. Each entry has the fields of the record besides `object_id`, `operator` and
@@ -45,6 +50,10 @@ macro_rules! operator_commands {
                 (command.object_id, command.operator, command.issued_at_ms) = (object_id, $given.operator, $now_ms);
                 $(command.$field = $value;)*
                 Ok(command)
+            }
+
+            fn issued_at_ms(&self) -> i64 {
+                self.issued_at_ms
             }
         }
     )*};

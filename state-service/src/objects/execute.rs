@@ -7,7 +7,7 @@ use std::{
 
 use common::{
     kafka::partitioner::partition_of,
-    schema::{ClearSilence, Command, IfVersion, SetSilence},
+    schema::{ClearSilence, Command, IfVersion, SetSilence, Undoing},
 };
 use engine::runtime::task::processor::Reason;
 use futures_util::{StreamExt as _, stream};
@@ -61,6 +61,8 @@ pub(crate) struct WriteReceipt {
     pub(crate) is_applied: bool,
     /// Why the record will not have the effect that the client expects.
     pub(crate) warning: Option<String>,
+    /// When the operator's command was created, in ms since 1970; `None` for other records.
+    pub(crate) issued_at_ms: Option<i64>,
 }
 
 impl ObjectService {
@@ -69,7 +71,7 @@ impl ObjectService {
     pub(crate) async fn execute<C: OperatorCommand>(
         &self,
         id: &str,
-        arguments: CommandArguments,
+        mut arguments: CommandArguments,
         condition: Option<Precondition>,
         mut deadline: Option<Instant>,
     ) -> ObjectResult<WriteReceipt> {
@@ -78,7 +80,9 @@ impl ObjectService {
                 .check_object(id)
                 .map_err(ObjectError::Invalid)?;
         }
+        let undo = arguments.undo.take();
         let command = C::build(&*self.scenario, id.to_owned(), arguments)?;
+        let issued_at_ms = command.issued_at_ms();
         self.check_available::<C>()?;
         if C::INDEX == SetSilence::INDEX
             && id.contains('*')
@@ -94,15 +98,24 @@ impl ObjectService {
             if_version = Some(condition.version(state.map_or(0, |state| state.version))?);
             deadline.get_or_insert(Instant::now() + CONDITION_TIMEOUT);
         }
-        let value = self.writer.encode(&IfVersion {
+        let command = IfVersion {
             command,
             if_version,
-        })?;
+        };
+        let value = match undo {
+            Some(undo) => {
+                self.check_available::<Undoing<C>>()?;
+                deadline.get_or_insert(Instant::now() + CONDITION_TIMEOUT);
+                self.writer.encode(&Undoing { command, undo })?
+            }
+            None => self.writer.encode(&command)?,
+        };
         self.writer.check_size(&value)?;
         let mut receipt = self
             .writer
             .write(&self.cluster, id, &value, deadline)
             .await?;
+        receipt.issued_at_ms = Some(issued_at_ms);
         if C::INDEX == ClearSilence::INDEX
             && receipt.is_applied
             && let Ok(Some(state)) = self.current_state(id).await
@@ -207,6 +220,7 @@ impl WriteReceipt {
                 position,
                 is_applied: outcome == CommandOutcome::Accepted,
                 warning: None,
+                issued_at_ms: None,
             }),
         }
     }

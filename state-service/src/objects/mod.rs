@@ -84,6 +84,8 @@ pub(crate) enum ObjectError {
     AlreadyAcknowledged,
     #[error("nothing was changed, because {0}: read the object again before you retry")]
     VersionChanged(String),
+    #[error("{0}")]
+    TooLateToUndo(String),
     #[error("the record at position {position} became a dead letter: {}: {detail}", reason.map_or("refused", Reason::name))]
     DeadLetter {
         position: RecordPosition,

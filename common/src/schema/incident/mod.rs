@@ -3,7 +3,10 @@
 //! The state service applies them to each decision. The notifier applies them to stored states that have
 //! no incident. `docs/reference/incidents.md` has the rules as a table.
 
+pub(super) mod details;
 pub(super) mod records;
+
+pub use details::ReportedFinding;
 
 use crate::schema::{Incident, Pause, Peak, Phase, Severity, number::split_rate};
 
@@ -77,6 +80,7 @@ impl Incident {
             pauses: Vec::new(),
             agents: Vec::new(),
             taken: None,
+            details: None,
         }
     }
 

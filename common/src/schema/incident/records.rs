@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     avro::put,
-    schema::{Severity, number::join_rate},
+    schema::{IncidentDetails, Severity, number::join_rate},
 };
 
 /// Avro schema of [`IncidentEvent`].
@@ -49,8 +49,11 @@ pub struct Incident {
     pub pauses: Vec<Pause>,
     /// The first 20 agents that reported trouble.
     pub agents: Vec<String>,
-    /// Who took the incident first, and when.
+    /// Who has taken the incident, and when.
     pub taken: Option<Taken>,
+    /// What the agents found, and what operators did. `None` if the incident began under a release before 0.10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<IncidentDetails>,
 }
 
 /// Where an incident stands.
@@ -119,7 +122,7 @@ pub struct Pause {
     pub agents_silent: bool,
 }
 
-/// The first acknowledgement of an incident. It stays in the story when the acknowledgement ends.
+/// The last acknowledgement of an incident. It stays when the acknowledgement expires, but not when an operator ends it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Taken {
     /// Name of the operator who took the incident.
@@ -202,5 +205,5 @@ put::record!(Pause: from_ms, until_ms, agents_silent);
 put::record!(Taken: operator, note, at_ms);
 put::record!(
     Incident: id, verdict, severity, phase, phase_since_ms, first_report, began_ms, ended_ms, over_ms, peak,
-    pause_count, pauses, agents, taken
+    pause_count, pauses, agents, taken, details
 );

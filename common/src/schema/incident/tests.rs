@@ -1,9 +1,15 @@
+use apache_avro::reader::datum::GenericDatumReader;
 use proptest::prelude::*;
+use serde::Serialize;
+use serde_json::{Value, json};
 
 use super::{IncidentInput::*, *};
 use crate::{
-    avro::{Encoder, Schema, put::Put as _},
-    schema::{Event, FirstReport, INCIDENT_EVENT, IncidentEvent, STATE, Taken},
+    avro::{Encoder, Schema, put::Put as _, wire},
+    schema::{
+        ActionKind, Event, Fields, FirstReport, INCIDENT_EVENT, IncidentAction, IncidentDetails,
+        IncidentEvent, ObjectState, STATE, Taken,
+    },
 };
 
 const ATTACK: IncidentInput<'_> = Alarm("UNDER_ATTACK", Severity::Critical);
@@ -127,7 +133,7 @@ fn an_id_names_its_time_and_differs_between_objects() {
 #[test]
 fn both_schemas_describe_the_same_incident() {
     let incident = |schema| {
-        let schema: serde_json::Value = serde_json::from_str(schema).unwrap();
+        let schema: Value = serde_json::from_str(schema).unwrap();
         let mut fields = schema["fields"].as_array().unwrap().iter();
         fields.find(|field| field["name"] == "incident").unwrap()["type"].clone()
     };
@@ -156,10 +162,64 @@ proptest! {
         incident.measure(Some("http-flood"), Some(7.0), 3);
         incident.first_report = Some(FirstReport { agent_id: "waf-1".into(), at_ms: -5 });
         incident.taken = Some(Taken { operator: Some("ann".into()), note: None, at_ms: 9 });
+        let mut details = IncidentDetails { fields: Some(Fields::new().with("team", "shop")), ..Default::default() };
+        details.add_finding(ReportedFinding { agent_id: "waf-1", verdict: Some("DOWN"), kind: Some("dns"), rate: Some(0.5), at_ms: 4 });
+        details.add_action(IncidentAction::new(ActionKind::UnmuteAgent, Some("ann"), 8).with_terms(Some("why"), Some(9)).with_target(Some("waf-1")));
+        incident.details = Some(details);
         let event = IncidentEvent { object_id: String::new(), event: Event::Began, at_ms: 0, operator: None, incident };
         let encoder = Encoder::new(Schema::parse(1, INCIDENT_EVENT).unwrap().into());
         let mut fast = Vec::new();
         event.incident.put(&mut fast);
         prop_assert!(encoder.encode(&event).unwrap().ends_with(&fast));
     }
+}
+
+/// Reads a record as a consumer with the schema that release 0.9 has registered under this id, using only Avro's library.
+fn read_as_release_0_9(id: u32, schema: &str, record: &impl Serialize) -> Value {
+    let all = std::fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../tests/data/schemas.json"
+    ));
+    let all: Vec<Value> = serde_json::from_str(&all.unwrap()).unwrap();
+    let entry = all.iter().find(|entry| entry["ids"][0] == id).unwrap();
+    let old = apache_avro::Schema::parse(&entry["schema"]).unwrap();
+    let new = apache_avro::Schema::parse_str(schema).unwrap();
+    let value = Encoder::new(Schema::parse(1, schema).unwrap().into())
+        .encode(record)
+        .unwrap();
+    let reader = GenericDatumReader::builder(&new)
+        .reader_schema(&old)
+        .build()
+        .unwrap();
+    let read = reader.read_value(&mut &value[wire::HEADER_LEN..]).unwrap();
+    read.try_into().unwrap()
+}
+
+#[test]
+fn a_consumer_of_release_0_9_reads_an_incident_with_details() {
+    let mut incident = after(&[Normal]);
+    let without_details = json!(incident);
+    let details = incident.details.insert(IncidentDetails::default());
+    details.fields = Some(Fields::new().with("team", "shop"));
+    details.add_action(IncidentAction::new(ActionKind::Release, Some("ann"), 8));
+    let state = json!({
+        "object_id": "shop", "scenario": "site-attack", "verdict": "CLEAR", "basis": "VOTES", "cause": "VOTE",
+        "since_ms": 1, "version": 1, "votes": [], "incident": incident, "why": "a text after the incident",
+    });
+    let state: ObjectState = serde_json::from_value(state).unwrap();
+    let read = read_as_release_0_9(116, STATE, &state);
+    assert_eq!(read["incident"], without_details);
+    assert_eq!(read["why"], "a text after the incident");
+
+    let event = IncidentEvent {
+        object_id: "shop".into(),
+        event: Event::Over,
+        at_ms: 9,
+        operator: None,
+        incident,
+    };
+    assert_eq!(
+        read_as_release_0_9(115, INCIDENT_EVENT, &event)["incident"],
+        without_details
+    );
 }

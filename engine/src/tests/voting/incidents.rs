@@ -123,7 +123,7 @@ fn an_incident_has_the_whole_story_although_the_task_crashes() {
     assert_eq!(story.agents, ["b", "c", "a"]);
     assert_eq!(
         (taken.operator.as_deref(), taken.at_ms),
-        (Some("ann"), ms(40))
+        (Some("bob"), ms(55))
     );
 }
 

@@ -9,6 +9,7 @@ mod evidence;
 mod findings;
 mod foreign;
 mod forgetting;
+mod incident_details;
 mod incidents;
 mod model;
 mod mutes;

@@ -201,6 +201,7 @@ const WITH_INCIDENT: &[u8] = b"\x06\x01\xc0\xc9\xb2\xfe\xf9b\x01\x01\x01\x01\x01
 #[test]
 fn a_history_is_read_with_and_without_its_incident() {
     let mut driver = driver(majority::Rules::default());
+    driver.run_release_with(common::schema::Capability::PREVIOUS_LAYOUT);
     history(&mut driver);
     assert_eq!(
         row(&driver.value(SITE).unwrap()).escape_ascii().to_string(),
@@ -279,10 +280,11 @@ const PARTITION: &[u8] =
 #[test]
 fn a_waiting_change_is_stored() {
     const AT: &[u8] = b"\x80\xa0\xab\xfe\xf9b";
+    const OPERATORS: &[u8] = b"\x01\x01\x03ann";
     let mut driver = driver(majority::Rules::default());
     driver.hold_timers(true);
     let object = [b"\x09\x08\x04\x06", AT, WITH_EXCLUSIONS].concat();
-    let partition = [PARTITION, &[2, 0, 0], AT, &[1], AT, AT, &[0; 7]].concat();
+    let partition = [PARTITION, &[2, 0, 0], AT, &[1], AT, AT, &[0; 7], OPERATORS].concat();
     assert_eq!(mute_and_withdraw(&mut driver), [object, partition]);
 }
 

@@ -3,6 +3,7 @@
 //! A change takes effect for all objects at the time of its record. It reaches an object before the object's next event, or when
 //! the sweep finds it. Until then, the queue keeps what was in force before, so that each object can take the changes in order.
 
+use common::schema::incident::shortened;
 use serde::{Deserialize, Serialize};
 
 use super::mutes::Mutes;
@@ -56,6 +57,8 @@ pub(crate) struct Change<'q> {
     pub(crate) scope: &'q ChangeScope,
     pub(crate) before: &'q Suppressions,
     pub(crate) after: &'q Suppressions,
+    /// The operator who has made the change.
+    pub(crate) operator: Option<&'q str>,
 }
 
 impl<'q> Change<'q> {
@@ -66,7 +69,13 @@ impl<'q> Change<'q> {
             scope: &ChangeScope::Unknown,
             before: after,
             after,
+            operator: None,
         }
+    }
+
+    /// Does the change remove a silence?
+    pub(crate) fn ends_silence(&self) -> bool {
+        matches!(self.scope, ChangeScope::Silence(id) if !self.after.silences.contains(id))
     }
 }
 
@@ -76,6 +85,9 @@ struct QueuedChange {
     at_ms: i64,
     scope: ChangeScope,
     before: Suppressions,
+    /// A row has the operators after its queue, where release 0.9 ignores them.
+    #[serde(skip)]
+    operator: Option<String>,
 }
 
 /// Stores keep this type. In all methods, `present` is the result of the last change.
@@ -115,6 +127,7 @@ impl ChangeQueue {
         before: Suppressions,
         present: &mut Suppressions,
         scope: ChangeScope,
+        operator: Option<&str>,
         at_ms: i64,
     ) {
         // Ids follow the time, so they also grow if a stored row has no queue.
@@ -125,7 +138,20 @@ impl ChangeQueue {
             at_ms,
             scope,
             before,
+            operator: operator.map(shortened).map(str::to_owned),
         });
+    }
+
+    /// The operator of each change.
+    pub(crate) fn operators(&self) -> Vec<Option<&str>> {
+        Vec::from_iter(self.waiting.iter().map(|change| change.operator.as_deref()))
+    }
+
+    /// Gives the changes of a row their [operators](Self::operators).
+    pub(crate) fn set_operators(&mut self, operators: Vec<Option<String>>) {
+        for (change, operator) in self.waiting.iter_mut().zip(operators) {
+            change.operator = operator;
+        }
     }
 
     /// Removes the first `count` changes, which have reached all objects.
@@ -156,6 +182,7 @@ impl ChangeQueue {
             scope: &change.scope,
             before: &change.before,
             after: left.get(at + 1).map_or(present, |next| &next.before),
+            operator: change.operator.as_deref(),
         })
     }
 }

@@ -58,6 +58,9 @@ impl PartitionRow {
         } else if !silences.is_empty() || silences.changed_ms != 0 {
             append(&mut row, silences);
         }
+        if self.queue.len() > 0 {
+            append(&mut row, &self.queue.operators());
+        }
         row
     }
 
@@ -78,8 +81,11 @@ impl PartitionRow {
             (row.present.silences, rest) = postcard::take_from_bytes(rest)?;
         }
         if !rest.is_empty() {
-            row.queue = postcard::from_bytes(rest)?;
+            (row.queue, rest) = postcard::take_from_bytes(rest)?;
             row.queue.attach(&mut row.present);
+        }
+        if !rest.is_empty() {
+            row.queue.set_operators(postcard::from_bytes(rest)?);
         }
         if row.queue.len() > 0 {
             row.progress = ChangeProgress::Done;

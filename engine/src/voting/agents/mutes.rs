@@ -37,6 +37,11 @@ impl Mutes {
         (self.0.mutes.iter()).filter(move |mute| end_ms(mute) > now_ms)
     }
 
+    /// The mute of an agent. It may have expired.
+    pub(crate) fn of(&self, agent_id: &str) -> Option<&Mute> {
+        self.0.mutes.get(self.find(agent_id.as_bytes()).ok()?)
+    }
+
     /// When the mute of an agent ends; `None` if the agent is not muted at `now_ms`.
     pub(crate) fn until_ms(&self, agent: &[u8], now_ms: i64) -> Option<i64> {
         let mute = &self.0.mutes[self.find(agent).ok()?];

@@ -28,13 +28,30 @@ pub trait Publication: Clone + PartialEq + Serialize + DeserializeOwned {
     /// The record as an instance without [`RealNumbers`](common::schema::Capability::RealNumbers) publishes it.
     #[must_use]
     fn with_whole_rates(self) -> Self;
+    /// Its incident, if it has one.
+    fn incident_mut(&mut self) -> Option<&mut Incident>;
 }
 
 /// Is a published value what the replay expects?
 fn is_expected<T: Publication>(published: &Decoded<T>, expected: &Option<T>) -> bool {
-    published
-        .as_ref()
-        .is_ok_and(|value| value == expected || *value == expected.clone().map(T::with_whole_rates))
+    match (published, expected) {
+        (Ok(published), _) if published == expected => true,
+        (Ok(Some(published)), Some(expected)) => {
+            is_from_upgrade(published.clone(), expected.clone())
+        }
+        _ => false,
+    }
+}
+
+/// Do the records differ only in what release 0.9 did not record, or recorded in another way?
+fn is_from_upgrade<T: Publication>(mut published: T, mut expected: T) -> bool {
+    if let Some(old) = published.incident_mut().filter(|one| one.details.is_none())
+        && let Some(replayed) = expected.incident_mut()
+    {
+        replayed.details = None;
+        replayed.taken.clone_from(&old.taken);
+    }
+    published == expected || published == expected.with_whole_rates()
 }
 
 fn round_peak(incident: &mut Incident) {
@@ -62,6 +79,10 @@ impl Publication for ObjectState {
         }
         self
     }
+
+    fn incident_mut(&mut self) -> Option<&mut Incident> {
+        self.incident.as_mut()
+    }
 }
 
 impl Publication for IncidentEvent {
@@ -79,6 +100,10 @@ impl Publication for IncidentEvent {
     fn with_whole_rates(mut self) -> Self {
         round_peak(&mut self.incident);
         self
+    }
+
+    fn incident_mut(&mut self) -> Option<&mut Incident> {
+        Some(&mut self.incident)
     }
 }
 

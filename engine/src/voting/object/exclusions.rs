@@ -91,6 +91,12 @@ impl<S: Scenario> Object<S> {
         mutes.len() > 0 || self.exclusions.is_some()
     }
 
+    /// The agents whose vote is fresh, but excluded.
+    pub(crate) fn excluded_agents(&self) -> BTreeSet<String> {
+        let all = self.exclusions.as_ref();
+        all.map(|all| all.held.clone()).unwrap_or_default()
+    }
+
     /// Is the vote of this agent fresh, but excluded?
     pub(super) fn is_held(&self, agent: &[u8]) -> bool {
         let agent_id = str::from_utf8(agent).unwrap_or_default();

@@ -5,8 +5,8 @@ use common::{
     kafka::topics::LARGEST_RECORD_BYTES,
     process::panics,
     schema::{
-        Acknowledgement, Basis, Cause, Evidence, Fields, Incident, Phase, Severity, Silence,
-        Verdict,
+        Acknowledgement, Basis, Cause, Evidence, Fields, Incident, IncidentDetails, Phase,
+        Severity, Silence, Verdict,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,7 @@ use crate::voting::votes::first_report::TroubleThreshold;
 
 mod checks;
 pub(crate) mod copies;
+mod details;
 pub(crate) mod early;
 pub(crate) mod events;
 pub(crate) mod exclusions;
@@ -136,8 +137,6 @@ pub struct Object<S: Scenario> {
     pub(crate) early_reports: Option<Box<early::EarlyReports>>,
     /// `None` unless an alarm is held, or was released.
     pub(crate) hold: Option<Box<hold::AlarmHold>>,
-    /// The [fields from reports](Scenario::report_fields) that were last published during the open incident.
-    pub(crate) incident_fields: Option<Box<Fields>>,
     tally: S::Tally,
 }
 
@@ -221,7 +220,6 @@ impl<S: Scenario> Default for Object<S> {
             copies: None,
             early_reports: None,
             hold: None,
-            incident_fields: None,
             tally: S::Tally::empty(),
         }
     }
@@ -766,6 +764,12 @@ impl<S: Scenario> Object<S> {
         let by_pattern = self.schedule.as_ref().and_then(|one| one.active.as_ref());
         let both = by_pattern.into_iter().chain(self.silence.as_deref());
         both.max_by_key(|one| one.expires_at_ms)
+    }
+
+    /// The details of the open incident.
+    #[inline(always)]
+    pub(crate) fn incident_details(&self) -> Option<&IncidentDetails> {
+        self.incident.as_ref()?.details.as_ref()
     }
 
     /// Does the object exist only because it was silenced? Then it has no state.

@@ -1,7 +1,9 @@
 //! The real numbers of a row, apart from those of its votes. The evidence, the incident and the checks are stored with whole
 //! numbers, and a section of the row has the exact ones.
 
-use common::schema::{Evidence, FirstReport, Incident, Pause, Peak, Phase, Severity, Taken};
+use common::schema::{
+    Evidence, FirstReport, Incident, IncidentDetails, Pause, Peak, Phase, Severity, Taken,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{Object, row::ObjectRow};
@@ -117,6 +119,8 @@ struct IncidentRow {
     pauses: Vec<Pause>,
     agents: Vec<String>,
     taken: Option<Taken>,
+    #[serde(skip)]
+    details: Option<IncidentDetails>,
 }
 
 /// Writes or reads an evidence, a peak or an incident as rows have it.

@@ -7,13 +7,13 @@
 
 use common::{
     avro::put,
-    schema::{Acknowledgement, Evidence, Fields, Incident, Silence, Verdict as _},
+    schema::{Acknowledgement, Evidence, Incident, IncidentDetails, Silence, Verdict as _},
 };
 use serde::de::DeserializeOwned;
 
 use super::copies::CopiedVotes;
 use super::{
-    CurrentState, Object, OverrideRow,
+    CurrentState, Object, OverrideRow, details,
     early::EarlyReports,
     events::EventAlarm,
     exclusions::Exclusions,
@@ -74,8 +74,8 @@ const DISMISSAL_SECTION: u8 = 8;
 const EARLY_SECTION: u8 = 9;
 /// The tag of the section with the [`AlarmHold`].
 const HOLD_SECTION: u8 = 10;
-/// The tag of the section with [`Object::incident_fields`], as JSON.
-const FIELDS_SECTION: u8 = 11;
+/// The tag of the section with the [`IncidentDetails`].
+const DETAILS_SECTION: u8 = 11;
 /// Typical length of the head of a row, in bytes.
 const USUAL_HEAD_BYTES: usize = 32;
 
@@ -102,7 +102,7 @@ impl<S: Scenario> Value for Object<S> {
             || self.override_.is_some()
             || self.early_reports.is_some()
             || self.hold.is_some()
-            || self.incident_fields.is_some()
+            || self.incident_details().is_some()
         {
             self.put_sections(out);
         }
@@ -178,7 +178,6 @@ impl<S: Scenario> Value for Object<S> {
             event_alarm,
             early_reports,
             hold,
-            incident_fields,
         } = read(bytes)?;
         let mut tally = S::Tally::empty();
         let mut trouble = AlarmVotes::default();
@@ -213,7 +212,6 @@ impl<S: Scenario> Value for Object<S> {
             event_alarm,
             early_reports,
             hold,
-            incident_fields,
             tally,
         })
     }
@@ -305,10 +303,9 @@ impl<S: Scenario> Object<S> {
             sections.push(HOLD_SECTION);
             append_with_length(&mut sections, hold);
         }
-        if let Some(fields) = &self.incident_fields {
-            let json = serde_json::to_vec(fields).expect("fields are valid JSON");
-            sections.push(FIELDS_SECTION);
-            packed::put_bytes(&mut sections, &json);
+        if let Some(details) = self.incident_details() {
+            sections.push(DETAILS_SECTION);
+            packed::put_bytes(&mut sections, &details::encode(details));
         }
         if !sections.is_empty() {
             out.push(SECTIONS_LAYOUT);
@@ -352,8 +349,8 @@ impl<S: Scenario> Object<S> {
         const LISTED: usize = 48;
         let incident = self.incident.as_ref();
         incident.map_or(0, |open| {
-            let fields = self.incident_fields.as_deref().map_or(0, Fields::bytes);
-            FIXED + LISTED * (open.agents.len() + open.pauses.len()) + fields
+            let details = open.details.as_ref().map_or(0, IncidentDetails::bytes);
+            FIXED + LISTED * (open.agents.len() + open.pauses.len()) + details
         })
     }
 }
@@ -447,7 +444,6 @@ pub(crate) struct ObjectRow {
     pub(crate) event_alarm: Option<Box<EventAlarm>>,
     pub(crate) early_reports: Option<Box<EarlyReports>>,
     pub(crate) hold: Option<Box<AlarmHold>>,
-    pub(crate) incident_fields: Option<Box<Fields>>,
 }
 
 /// Can the object in this row have a part that is stored in a section?
@@ -558,9 +554,7 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
         .transpose()?;
     let hold = take_prefix(&mut sections, HOLD_SECTION)?;
     let hold = hold.map(|mut bytes| take(&mut bytes)).transpose()?;
-    let incident_fields = take_prefix(&mut sections, FIELDS_SECTION)?;
-    let incident_fields = incident_fields.map(serde_json::from_slice).transpose();
-    let incident_fields = incident_fields.map_err(|e| e.to_string())?;
+    let details = take_prefix(&mut sections, DETAILS_SECTION)?;
     if let Some(tag) = sections.first() {
         return Err(format!(
             "section {tag} was written by another version of this service"
@@ -603,10 +597,12 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
         event_alarm,
         early_reports,
         hold,
-        incident_fields,
     };
     if let Some(set) = &mut row.override_ {
         set.ends_with_incident = is_dismissal;
+    }
+    if let Some(open) = &mut row.incident {
+        open.details = details.map(details::decode).transpose()?;
     }
     if let Some(mut bytes) = numbers {
         take::<ExactNumbers>(&mut bytes)?.add_to(&mut row);

@@ -15,7 +15,7 @@ use crate::{
     metrics::TIMER_PANICS,
     runtime::task::processor::{Context, Failure, TaskRequest, Value as _},
     voting::{
-        agents::changes::Suppressions,
+        agents::changes::{Change, Suppressions},
         object::{Explanation, Object},
         scenario::Scenario,
     },
@@ -53,10 +53,12 @@ impl<S: Scenario> ScenarioProcessor<S> {
                     *at_ms <= until_ms && due_ms.is_none_or(|next_ms| next_ms > *at_ms)
                 })
                 .filter(|at_ms| is_outdated(self, object, *at_ms));
-            let (at_ms, in_force) = match outdated_ms.or(due_ms) {
-                Some(at_ms) => (at_ms, in_force),
+            let (at_ms, in_force, change) = match outdated_ms.or(due_ms) {
+                Some(at_ms) => (at_ms, in_force, None),
                 None => match changes.next() {
-                    Some(change) if change.affects(&parsed, object) => (change.at_ms, change.after),
+                    Some(change) if change.affects(&parsed, object) => {
+                        (change.at_ms, change.after, Some(change))
+                    }
                     Some(_) => continue,
                     None => break,
                 },
@@ -65,7 +67,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             if let Some(timer_ms) = object.timer_ms.filter(|at_ms| Some(*at_ms) != removed_ms) {
                 context.timers.cancel(key, timer_ms);
             }
-            self.wake(key, at_ms, in_force, context)?;
+            self.wake(key, at_ms, in_force, change.as_ref(), context)?;
         }
         Ok(())
     }
@@ -98,7 +100,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             if let Some(timer_ms) = object.timer_ms {
                 context.timers.cancel(key, timer_ms);
             }
-            self.wake(key, now_ms, self.partition.present(), context)?;
+            self.wake(key, now_ms, self.partition.present(), None, context)?;
             let after = context.objects.entry(key)?.get();
             if !is_neglected || after.map(|one| (one.timer_ms, one.current.clone())) != Some(before)
             {
@@ -115,11 +117,13 @@ impl<S: Scenario> ScenarioProcessor<S> {
         key: &[u8],
         at_ms: i64,
         in_force: &Suppressions,
+        change: Option<&Change<'_>>,
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
         let (mut update, objects) = ObjectUpdate::begin(self, key, context);
         update.now_ms = at_ms;
         update.suppressions = in_force;
+        update.change = change;
         let entry = objects.entry(key)?;
         let Some(object) = entry.get_mut() else {
             return Ok(());

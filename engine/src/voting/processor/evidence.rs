@@ -104,6 +104,24 @@ impl<S: Scenario> Codecs<S> {
         });
     }
 
+    /// Passes the measurement in a stored report to `found`. It is empty if the report is lost, or its schema is unknown.
+    pub(super) fn measure_report(
+        &self,
+        scenario: &S,
+        value: &[u8],
+        found: impl FnOnce(Measurement<'_>),
+    ) {
+        let mut converted = Vec::new();
+        if let Ok((id, datum)) = wire::split(value)
+            && let Some(writer) = self.registry.as_ref().and_then(|all| all.known(id))
+            && let Ok(report) = self.report.read(&writer, datum, &mut converted)
+        {
+            found(scenario.measurement(&report));
+        } else {
+            found(Measurement::default());
+        }
+    }
+
     /// Passes each fresh vote that is wanted to `found`, with its report.
     fn read_votes<'v>(
         &self,

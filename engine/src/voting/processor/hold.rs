@@ -41,7 +41,6 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         if let Some(incident) = object.incident.take() {
             self.end_incident(*incident, Event::Over, operator);
         }
-        object.incident_fields = None;
         if !self.all_have(Capability::HeldAlarms) {
             object.hold = None;
         }

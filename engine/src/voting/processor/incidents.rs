@@ -9,7 +9,7 @@ use common::{
     },
 };
 
-use super::{evidence, findings::Findings, update::ObjectUpdate};
+use super::{evidence, findings::Findings, incident_details::add_finding, update::ObjectUpdate};
 use crate::{
     runtime::{store::hash_index::to_u32, task::epoch::Destination},
     voting::{
@@ -37,6 +37,9 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
                 }
                 let measured = measure();
                 incident.measure(measured.kind, measured.rate, at_ms);
+                if let Some(details) = &mut incident.details {
+                    add_finding(details, opinion.agent_id, opinion.verdict, measured, at_ms);
+                }
             }
             _ => object.trouble.begin(FirstAlarmReport {
                 at_ms,
@@ -163,6 +166,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         let total = self.total(object).filter(|_| object.override_.is_none());
         incident.measure(None, total, self.now_ms);
         list_agents(&mut incident, object, total.is_some(), began_ms);
+        incident.details = self.first_details(object, total.is_some());
         object.trouble.forget();
         if let Some(checks) = &mut object.checks {
             checks.clear_recurrences();
@@ -194,14 +198,25 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         }
     }
 
-    /// Notes in the incident that an operator has just acknowledged the object.
+    /// Notes in the incident who has it, after an operator has set or ended the object's acknowledgement.
     pub(crate) fn take_incident(&mut self, object: &mut Object<S>) {
-        if let Some(incident) = &mut object.incident
-            && let Some(by) = &object.acknowledgement
+        let Some(incident) = &mut object.incident else {
+            return;
+        };
+        let Some(by) = &object.acknowledgement else {
+            incident.taken = None;
+            return;
+        };
+        let mut new = taken(by, self.now_ms);
+        if let Some(same) = incident
+            .taken
+            .as_ref()
+            .filter(|old| old.operator == new.operator)
         {
-            incident.taken.get_or_insert_with(|| taken(by, self.now_ms));
-            self.archive(incident, Event::Taken, self.now_ms, by.operator.as_deref());
+            new.at_ms = same.at_ms;
         }
+        incident.taken = Some(new);
+        self.archive(incident, Event::Taken, self.now_ms, by.operator.as_deref());
     }
 
     /// Ends the incident if the object has been normal for long enough. Returns `true` if an acknowledgement has ended with
@@ -212,7 +227,6 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         };
         self.end_incident(*incident, Event::Over, None);
         object.end_dismissal();
-        object.incident_fields = None;
         object.acknowledgement.take().is_some()
     }
 

@@ -39,6 +39,7 @@ mod expiry;
 mod findings;
 mod forgetting;
 mod hold;
+mod incident_details;
 mod incidents;
 pub(crate) mod keys;
 pub mod late;

@@ -1,6 +1,8 @@
 //! Keeps the votes of muted agents, and votes that an operator has withdrawn, out of an object's tally.
 
-use common::schema::Cause;
+use std::collections::BTreeSet;
+
+use common::schema::{ActionKind, Cause, IncidentAction};
 
 use super::{findings::Findings, update::ObjectUpdate};
 use crate::voting::{object::Object, scenario::Scenario};
@@ -16,13 +18,17 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
 
     /// Removes muted and withdrawn votes from the tally, and adds those whose exclusion has ended.
     #[inline(always)]
-    pub(super) fn apply_mutes(&self, object: &mut Object<S>, cause: Cause) -> Findings {
+    pub(super) fn apply_mutes(&mut self, object: &mut Object<S>, cause: Cause) -> Findings {
         let mutes = &self.suppressions.mutes;
         if !object.may_exclude(mutes) {
             return Findings::default();
         }
         let freshness_ms = self.processor.scenario.freshness_ms();
+        let excluded_before = self.change.map(|_| object.excluded_agents());
         let applied = object.apply_exclusions(mutes, freshness_ms, self.now_ms);
+        if let Some(before) = excluded_before {
+            self.note_mutes(object, &before);
+        }
         Findings {
             has_excluded_trouble: applied.has_removed_trouble,
             has_trouble_ended: applied.has_removed_trouble,
@@ -30,6 +36,21 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             is_by_operator: applied.has_changed && cause == Cause::Expiry,
             next_ms: applied.next_ms,
             ..Findings::default()
+        }
+    }
+
+    /// Notes in the incident whose votes a change of the mutes has excluded, or lets count again.
+    #[cold]
+    fn note_mutes(&mut self, object: &mut Object<S>, excluded_before: &BTreeSet<String>) {
+        let excluded = object.excluded_agents();
+        let operator = self.change.and_then(|change| change.operator);
+        for agent_id in excluded.symmetric_difference(excluded_before) {
+            let action = match self.suppressions.mutes.of(agent_id) {
+                Some(mute) => IncidentAction::new(ActionKind::MuteAgent, operator, self.now_ms)
+                    .with_terms(mute.note.as_deref(), mute.expires_at_ms),
+                None => IncidentAction::new(ActionKind::UnmuteAgent, operator, self.now_ms),
+            };
+            self.note_action(object, action.with_target(Some(agent_id)));
         }
     }
 }

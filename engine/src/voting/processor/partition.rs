@@ -114,13 +114,14 @@ impl PartitionState {
 
     pub(super) fn change_mutes<S: Scenario>(
         &mut self,
+        operator: Option<&str>,
         change: impl FnOnce(&mut Mutes) -> Result<(), Rejected>,
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Rejected> {
         let mut next = self.unexpired(context.now_ms);
         change(&mut next.mutes)?;
         self.has_new_mutes = true;
-        context.request = self.change_to(next, ChangeScope::Mutes, context.now_ms);
+        context.request = self.change_to(next, ChangeScope::Mutes, operator, context.now_ms);
         Ok(())
     }
 
@@ -133,7 +134,7 @@ impl PartitionState {
         let applied = next.silences.apply(command);
         applied.map_err(|why| Rejected::new(Reason::Refused, why.to_string()))?;
         let scope = ChangeScope::Silence(command.id.clone());
-        context.request = self.change_to(next, scope, context.now_ms);
+        context.request = self.change_to(next, scope, command.operator.as_deref(), context.now_ms);
         Ok(())
     }
 
@@ -148,6 +149,7 @@ impl PartitionState {
         &mut self,
         next: Suppressions,
         mut scope: ChangeScope,
+        operator: Option<&str>,
         now_ms: i64,
     ) -> Option<TaskRequest> {
         let before = std::mem::replace(&mut self.row.present, next);
@@ -158,7 +160,7 @@ impl PartitionState {
         }
         self.row
             .queue
-            .push(before, &mut self.row.present, scope, now_ms);
+            .push(before, &mut self.row.present, scope, operator, now_ms);
         self.swept = self.swept.max(1);
         (!is_sweeping).then_some(TaskRequest::Revisit)
     }

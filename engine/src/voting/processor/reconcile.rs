@@ -42,7 +42,6 @@ pub(super) fn reconcile<S: Scenario>(
         adopt_notes(object, state, update.now_ms);
         update.adopt_silence(object, state);
         update.adopt_hold(object, state);
-        update.adopt_fields(object, state);
     }
     let is_held = object.held_alarm(&processor.scenario).is_some();
     if object.current.is_none() && object.override_.is_none() && !is_held {

@@ -1,13 +1,13 @@
 //! Gives a state the [fields](Scenario::report_fields) that a rule file declares, with values from the stored reports.
 //!
 //! A report can be replaced by one without a field, and its schema can be unknown after a restart. So while an incident is
-//! open, the object also stores the values that it has last published.
+//! open, a missing value is taken from the incident.
 
 use std::cmp::Reverse;
 
 use common::{
     avro::wire,
-    schema::{Capability, FieldValue, Fields, ObjectState, urls::hide_queries},
+    schema::{FieldValue, Fields, Phase, urls::hide_queries},
 };
 
 use super::{Codecs, update::ObjectUpdate};
@@ -49,7 +49,7 @@ impl<S: Scenario> Codecs<S> {
         explanation
     }
 
-    /// Takes each field from the first report that has it, or else from the last state of the open incident.
+    /// Takes each field from the first report that has it, or else from the open incident.
     #[inline(never)]
     fn find_fields(&self, scenario: &S, object: &Object<S>) -> FoundFields {
         let names = scenario.report_fields();
@@ -65,7 +65,10 @@ impl<S: Scenario> Codecs<S> {
                 break;
             }
         }
-        if let Some(published) = &object.incident_fields {
+        if let Some(published) = object
+            .incident_details()
+            .and_then(|all| all.fields.as_ref())
+        {
             fill(names, &mut values, |name| published.get(name).cloned());
         }
         let is_incomplete = has_unknown_schema && values.contains(&None);
@@ -123,13 +126,12 @@ fn fill(
 }
 
 impl<S: Scenario> ObjectUpdate<'_, S> {
-    /// Stores the fields of a state that is published during an incident, and warns if some could not be read.
+    /// Gives the incident the fields of a state that is about to be published with an alarm. Warns if some could not be read.
     #[inline]
-    pub(super) fn store_fields(&self, object: &mut Object<S>, published: Explanation) {
-        if object.incident.is_none() || self.processor.scenario.report_fields().is_empty() {
-            object.incident_fields = None;
+    pub(super) fn store_fields(&self, object: &mut Object<S>, published: &Explanation) {
+        let Some(incident) = &mut object.incident else {
             return;
-        }
+        };
         if published.lacks_fields {
             tracing::warn!(
                 object_id = &*hide_queries(self.object_id()),
@@ -137,17 +139,10 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
                  registry has not returned the schema of a stored report"
             );
         }
-        if self.all_have(Capability::HeldAlarms) {
-            object.incident_fields = published.fields.map(Box::new);
+        if incident.phase == Phase::Alarm
+            && let Some(details) = &mut incident.details
+        {
+            details.fields.clone_from(&published.fields);
         }
-    }
-
-    /// Stores the fields of a published state, whose reports a replay may not have seen.
-    pub(super) fn adopt_fields(&self, object: &mut Object<S>, state: &ObjectState) {
-        let published = Explanation {
-            fields: state.fields.clone(),
-            ..Explanation::default()
-        };
-        self.store_fields(object, published);
     }
 }

@@ -3,11 +3,11 @@
 //! Each matching object stores its schedule, and has a timer for the next change in it. So a planned silence begins and ends
 //! like any other timed event, and reports about known objects are not compared with the patterns.
 
-use common::schema::Action;
-use common::schema::Cause;
+use common::schema::{Action, ActionKind, Cause, IncidentAction, Silence};
 
-use super::{findings::Findings, update::ObjectUpdate};
+use super::{findings::Findings, incident_details::silence_action, update::ObjectUpdate};
 use crate::voting::{
+    agents::changes::Change,
     object::{Object, history::HistoryCommand},
     scenario::Scenario,
 };
@@ -33,23 +33,30 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         let before = object.silence_in_force().cloned();
         let schedule = self.suppressions.silences.schedule(self.key, self.now_ms);
         object.schedule = schedule.map(Box::new);
-        let after = object.silence_in_force();
-        if after == before.as_ref() {
+        if object.silence_in_force() == before.as_ref() {
             return false;
         }
-        // A planned silence begins and ends by a timer, but the history must show it as an operator's command.
+        // A silence for a pattern reaches the object like a timer, but history and incident must show it as an operator's command.
         if cause == Cause::Expiry {
-            self.command = match after {
-                Some(one) => Some(HistoryCommand::new(
-                    Action::Silence,
-                    one.operator.as_deref(),
-                    one.note.as_deref(),
-                )),
-                None => before
-                    .filter(|one| one.expires_at_ms > self.now_ms)
-                    .map(|_| HistoryCommand::new(Action::ClearSilence, None, None)),
-            };
+            self.note_silence(object, before.as_ref());
         }
         true
+    }
+
+    /// Notes who has replaced or ended the silence that was in force `before`. Nobody has, if it has expired.
+    fn note_silence(&mut self, object: &mut Object<S>, before: Option<&Silence>) {
+        let is_ended = self.change.is_some_and(Change::ends_silence);
+        let (action, noted) = match object.silence_in_force() {
+            Some(new) if !is_ended => (Action::Silence, silence_action(new, self.now_ms)),
+            _ if before.is_some_and(|old| old.expires_at_ms > self.now_ms) => {
+                let operator = self.change.and_then(|change| change.operator);
+                let end = IncidentAction::new(ActionKind::ClearSilence, operator, self.now_ms);
+                (Action::ClearSilence, end)
+            }
+            _ => return,
+        };
+        let operator = noted.operator.as_deref();
+        self.command = Some(HistoryCommand::new(action, operator, noted.note.as_deref()));
+        self.note_action(object, noted);
     }
 }

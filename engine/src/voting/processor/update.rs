@@ -3,7 +3,7 @@
 //! [`ObjectUpdate::finish`] lists the steps. The step of a feature is in that feature's file, such as `expiry.rs`, `mutes.rs` or
 //! `incidents.rs`, and returns its [`Findings`].
 
-use common::schema::{Capability, Cause, number::split_rate};
+use common::schema::{Capability, Cause, IncidentAction, number::split_rate};
 
 use super::{
     ScenarioProcessor, evidence,
@@ -17,7 +17,7 @@ use crate::{
         timers::Timers,
     },
     voting::{
-        agents::changes::Suppressions,
+        agents::changes::{Change, Suppressions},
         object::{Explanation, Object, history::HistoryCommand},
         scenario::{Measurement, Scenario},
     },
@@ -32,6 +32,10 @@ pub(crate) struct ObjectUpdate<'a, S: Scenario> {
     pub(crate) suppressions: &'a Suppressions,
     /// The operator's command that changes the object, if any. It becomes part of the object's history.
     pub(crate) command: Option<HistoryCommand>,
+    /// An operator's action on an object without an incident. If the action begins one, it becomes part of that.
+    pub(super) first_action: Option<Box<IncidentAction>>,
+    /// Set while the object takes a change of the mutes or the silences for patterns.
+    pub(super) change: Option<&'a Change<'a>>,
     /// Set if the change is a copied report, or a timer that is due before that.
     pub(crate) original: Option<Original>,
     /// The layout that all running instances have.
@@ -55,6 +59,8 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             now_ms: context.now_ms,
             suppressions: processor.partition.present(),
             command: None,
+            first_action: None,
+            change: None,
             original: context.original,
             layout: context.layout,
             clock: context.clock,
@@ -166,8 +172,8 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             });
         }
         let why = self.explain(object);
+        self.store_fields(object, &why);
         self.emit(object, &why);
-        self.store_fields(object, why);
         if is_normal {
             object.evidence = None;
         }

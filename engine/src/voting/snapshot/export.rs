@@ -39,7 +39,6 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
         event_alarm,
         early_reports,
         hold,
-        incident_fields,
         schedule,
         // After an import, all objects are compared with the present mutes and silences.
         last_change: _,
@@ -80,7 +79,6 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
         early_reports,
         held_verdict: hold.verdict.map(|index| name(index, &names.verdicts)),
         release: hold.release,
-        incident_fields,
         trouble_lasted_ms: checks.and_then(|checks| checks.trouble_lasted_ms),
         votes,
     })

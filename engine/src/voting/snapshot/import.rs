@@ -183,7 +183,6 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             release: exported.release,
         };
         object.hold = (hold != AlarmHold::default()).then(|| Box::new(hold));
-        object.incident_fields = exported.incident_fields;
         object.grace = exported.grace.map(|grace| Box::new(self.grace(grace)));
         for vote in &exported.votes {
             self.add_vote(&mut object, vote)

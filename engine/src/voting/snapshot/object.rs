@@ -5,7 +5,7 @@ use std::num::NonZeroI64;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use common::{
     avro::wire,
-    schema::{Acknowledgement, Basis, Cause, Evidence, Fields, Incident, Silence},
+    schema::{Acknowledgement, Basis, Cause, Evidence, Incident, Silence},
 };
 use serde::{Deserialize, Serialize};
 
@@ -61,8 +61,6 @@ pub struct ExportedObject {
     pub(super) held_verdict: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) release: Option<AlarmRelease>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) incident_fields: Option<Box<Fields>>,
     pub(super) votes: Vec<ExportedVote>,
 }
 

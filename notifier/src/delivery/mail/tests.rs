@@ -124,6 +124,7 @@ pub(crate) fn notice(states: Vec<ObjectState>) -> Notice {
             changed_ms: state.since_ms,
             paused_ms: None,
             taken: None,
+            findings: Vec::new(),
             alert: None,
             replaced: None,
             is_acknowledgement: false,

@@ -147,6 +147,13 @@ fn the_manual_lists_all_variables() {
 
     let mut found = BTreeSet::new();
     for mut notice in [notice(vec![state()]), notice(vec![overridden()])] {
+        notice.items[0].findings = vec![common::schema::AgentFinding {
+            agent_id: "berlin".to_owned(),
+            verdict: None,
+            kind: Some("timeout".to_owned()),
+            rate: None,
+            at_ms: 0,
+        }];
         notice.related = vec![RelatedIncident {
             application_id: "other".to_owned(),
             object_id: "shop.example.com".to_owned(),

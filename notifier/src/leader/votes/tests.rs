@@ -3,8 +3,7 @@ use axum::{
     http::{StatusCode, Uri},
     response::{IntoResponse as _, Response},
 };
-use common::schema::ObjectState;
-use serde_json::json;
+use common::schema::{Incident, IncidentDetails, ObjectState, Severity, incident::ReportedFinding};
 
 use super::*;
 use crate::delivery::mail::tests::{config, notice, state, writer};
@@ -21,20 +20,33 @@ fn published() -> ObjectState {
 fn agreed() -> ObjectState {
     let mut state = published();
     state.votes[2].verdict = state.verdict.clone();
+    let mut details = IncidentDetails::default();
+    let kinds = [
+        "name not found",
+        "certificate has expired",
+        "certificate has expired",
+    ];
+    for (vote, kind) in state.votes.iter().zip(kinds) {
+        details.add_finding(ReportedFinding {
+            agent_id: &vote.agent_id,
+            verdict: Some(&vote.verdict),
+            kind: Some(kind),
+            rate: None,
+            at_ms: vote.observed_at_ms,
+        });
+    }
+    state.incident = Some(Incident {
+        details: Some(details),
+        ..Incident::begin(b"", &state.verdict, Severity::Critical, state.since_ms)
+    });
     state
 }
 
 /// The text of the mail about [`published`], if the service has the `present` state at `/`, and hangs at `/hangs`.
 async fn mail(path: &str, present: ObjectState) -> String {
     let respond = async move |uri: Uri| -> Response {
-        let alarm = |id, kind| json!({"object_id": id, "kind": kind});
         match uri.to_string().as_str() {
             "/v1/objects/shop.example.com" => Json(present).into_response(),
-            "/v1/alarms?search=shop.example.com" => {
-                let other = alarm("my.shop.example.com", "timeout");
-                let own = alarm("shop.example.com", "certificate has expired");
-                Json(json!({"objects": [other, own]})).into_response()
-            }
             "/hangs/v1/objects/shop.example.com" => std::future::pending().await,
             _ => StatusCode::SERVICE_UNAVAILABLE.into_response(),
         }
@@ -59,9 +71,13 @@ async fn mail(path: &str, present: ObjectState) -> String {
 async fn a_mail_has_the_present_votes_and_the_cause_that_most_give() {
     let text = mail("", agreed()).await;
     assert!(text.contains("3 of 3 say so\r\n"), "{text}");
-    assert!(text.contains("certificate has expired"), "{text}");
     assert!(
-        !text.contains("CLEAR") && !text.contains("name not found"),
+        text.contains("shop.example.com, certificate has expired"),
+        "{text}"
+    );
+    assert!(text.contains(": name not found, at 2026-01-31"), "{text}");
+    assert!(
+        !text.contains("CLEAR") && !text.contains("Measured"),
         "{text}"
     );
 }

@@ -1,45 +1,44 @@
 //! Sets and ends the acknowledgement of an object.
 
-use common::schema::Action;
-use common::schema::{Acknowledgement, Cause, ClearAcknowledgement, SetAcknowledgement};
+use common::schema::{Acknowledgement, Action, Cause, ClearAcknowledgement, SetAcknowledgement};
 
-use super::{Apply, Target, admission::check_end};
+use super::{Apply, Target, admission::check_end, author::Author};
 use crate::{
     runtime::task::processor::{Failure, Reason, Rejected},
     voting::{
-        object::{Object, history::HistoryCommand},
+        object::Object,
         processor::{findings::Findings, view},
         scenario::Scenario,
     },
 };
 
 impl Apply for SetAcknowledgement {
-    fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
+    fn apply<S: Scenario>(self, mut target: Target<'_, '_, S>) -> Result<(), Failure> {
         check_end(self.expires_at_ms)?;
-        let operator = self.operator.as_deref();
         let note = self.note.as_deref();
-        let by = HistoryCommand::new(Action::Acknowledge, operator, note);
+        let mut author =
+            target.author(Action::Acknowledge, self.operator, note, self.expires_at_ms)?;
         let acknowledgement = Acknowledgement {
-            operator: self.operator,
+            operator: author.holder.take(),
             note: self.note,
             set_at_ms: self.issued_at_ms,
             expires_at_ms: self.expires_at_ms,
         };
-        replace(target, Some(acknowledgement), by)
+        replace(target, Some(acknowledgement), author)
     }
 }
 
 impl Apply for ClearAcknowledgement {
-    fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
-        let by = HistoryCommand::new(Action::ClearAcknowledgement, self.operator.as_deref(), None);
-        replace(target, None, by)
+    fn apply<S: Scenario>(self, mut target: Target<'_, '_, S>) -> Result<(), Failure> {
+        let author = target.author(Action::ClearAcknowledgement, self.operator, None, None)?;
+        replace(target, None, author)
     }
 }
 
 fn replace<S: Scenario>(
     target: Target<'_, '_, S>,
     acknowledgement: Option<Acknowledgement>,
-    by: HistoryCommand,
+    author: Author,
 ) -> Result<(), Failure> {
     let (mut update, objects) = target.begin_update();
     let now_ms = update.now_ms;
@@ -57,8 +56,8 @@ fn replace<S: Scenario>(
     {
         let expires_at_ms = acknowledgement.as_ref().and_then(|a| a.expires_at_ms);
         object.acknowledgement = acknowledgement.map(Box::new);
+        author.sign(&mut update, object);
         update.take_incident(object);
-        update.command = Some(by);
         update.finish(
             object,
             Cause::Override,

@@ -2,7 +2,7 @@
 
 use common::{
     avro::{AvroError, Decoder},
-    schema::{self, COMMAND_SCHEMAS, Command},
+    schema::{self, COMMAND_SCHEMAS, Command, Undo},
 };
 use serde::de::{DeserializeOwned, IgnoredAny};
 
@@ -17,6 +17,7 @@ use crate::{
 
 mod acknowledgement;
 mod admission;
+mod author;
 mod deletion;
 mod mute;
 mod overrides;
@@ -44,6 +45,14 @@ struct Target<'t, 'c, S: Scenario> {
     processor: &'t mut ScenarioProcessor<S>,
     context: &'t mut Context<'c, Object<S>>,
     key: &'t [u8],
+    /// Set if the command undoes an action.
+    undo: Option<Undo>,
+}
+
+/// The field that only some commands have.
+#[derive(serde::Deserialize)]
+struct UndoField {
+    undo: Option<Undo>,
 }
 
 impl<'t, S: Scenario> Target<'t, '_, S> {
@@ -121,6 +130,7 @@ fn handle<S: Scenario, C: Apply>(
             processor,
             context,
             key,
+            undo: record.read::<UndoField>()?.undo,
         })?;
     }
     Ok(())

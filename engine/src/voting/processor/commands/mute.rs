@@ -11,7 +11,11 @@ impl Apply for MuteAgent {
     fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
         check_end(self.expires_at_ms)?;
         let partition = &mut target.processor.partition;
-        Ok(partition.change_mutes(|mutes| mutes.mute(&self), target.context)?)
+        Ok(partition.change_mutes(
+            self.operator.as_deref(),
+            |mutes| mutes.mute(&self),
+            target.context,
+        )?)
     }
 }
 
@@ -21,6 +25,7 @@ impl Apply for UnmuteAgent {
     fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
         let partition = &mut target.processor.partition;
         Ok(partition.change_mutes(
+            self.operator.as_deref(),
             |mutes| {
                 mutes.unmute(&self);
                 Ok(())

@@ -1,19 +1,24 @@
 //! Sets and ends the override of an object, and releases a held alarm.
 
-use common::schema::{Action, Capability, Cause, ClearOverride, SetState, Severity, Verdict as _};
+use common::schema::{
+    Action, ActionKind, Capability, Cause, ClearOverride, SetState, Severity, Verdict as _,
+};
 
 use super::{Apply, Target, admission::check_end};
 use crate::{
     runtime::task::processor::{Failure, Reason, Rejected},
     voting::{
-        object::{Object, OverrideRow, history::HistoryCommand, verdict_index},
+        object::{Object, OverrideRow, verdict_index},
         processor::findings::Findings,
         scenario::Scenario,
     },
 };
 
 impl Apply for SetState {
-    fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
+    fn apply<S: Scenario>(self, mut target: Target<'_, '_, S>) -> Result<(), Failure> {
+        let note = self.note.as_deref();
+        let mut author =
+            target.author(Action::SetState, self.operator, note, self.expires_at_ms)?;
         let (mut update, objects) = target.begin_update();
         let verdict = S::Verdict::named(&self.verdict).ok_or_else(|| {
             Rejected::new(
@@ -37,19 +42,21 @@ impl Apply for SetState {
             update.finish(object, Cause::Expiry, &mut Findings::default());
             return Ok(());
         }
-        let operator = self.operator.as_deref();
-        let note = self.note.as_deref();
-        update.command = Some(HistoryCommand::new(Action::SetState, operator, note));
+        let operator = author.holder.take();
         let is_dismissal = self.ends_with_incident
             && verdict.severity() == Severity::Normal
             && !verdict.is_routine();
         if is_dismissal && update.is_release(object) {
-            update.release(object, operator);
+            author.action.action = ActionKind::Release;
+            author.sign(&mut update, object);
+            update.release(object, operator.as_deref());
             return Ok(());
         }
+        author.action.target = Some(verdict.name().to_owned());
+        author.sign(&mut update, object);
         object.override_ = Some(Box::new(OverrideRow {
             verdict: verdict_index(verdict),
-            operator: self.operator,
+            operator,
             note: self.note,
             set_at_ms: self.issued_at_ms,
             expires_at_ms,
@@ -67,15 +74,15 @@ impl Apply for SetState {
 }
 
 impl Apply for ClearOverride {
-    fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
+    fn apply<S: Scenario>(self, mut target: Target<'_, '_, S>) -> Result<(), Failure> {
+        let author = target.author(Action::ClearOverride, self.operator, None, None)?;
         let (mut update, objects) = target.begin_update();
-        let by = HistoryCommand::new(Action::ClearOverride, self.operator.as_deref(), None);
         let entry = objects.entry(update.key)?;
         if entry.get().is_some_and(|o| o.override_.is_some())
             && let Some(object) = entry.get_mut()
         {
             object.override_ = None;
-            update.command = Some(by);
+            author.sign(&mut update, object);
             update.finish(object, Cause::Override, &mut Findings::default());
         }
         Ok(())

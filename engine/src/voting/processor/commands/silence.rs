@@ -1,46 +1,56 @@
 //! Sets and ends the silence of one object.
 
-use common::schema::Action;
-use common::schema::{Cause, ClearSilence, SetSilence, Silence};
+use common::schema::{Action, Cause, ClearSilence, SetSilence, Silence};
 
-use super::{Apply, Target, admission::check_end};
+use super::{Apply, Target, admission::check_end, author::Author};
 use crate::{
     runtime::task::processor::Failure,
-    voting::{
-        object::{Object, history::HistoryCommand},
-        processor::findings::Findings,
-        scenario::Scenario,
-    },
+    voting::{object::Object, processor::findings::Findings, scenario::Scenario},
 };
 
 impl Apply for SetSilence {
-    fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
-        check_end(Some(self.expires_at_ms))?;
-        let operator = self.operator.as_deref();
+    fn apply<S: Scenario>(self, mut target: Target<'_, '_, S>) -> Result<(), Failure> {
+        let expires_at_ms = Some(self.expires_at_ms);
+        check_end(expires_at_ms)?;
+        // A client sees a silence for a pattern like the object's own. It must not be given back as that, or it would outlast its end.
+        if target.undo.is_some() && is_covered_by_its_pattern(&self, &mut target)? {
+            let author = target.author(Action::ClearSilence, None, None, None)?;
+            return replace(target, None, author);
+        }
         let note = self.note.as_deref();
-        let by = HistoryCommand::new(Action::Silence, operator, note);
+        let mut author = target.author(Action::Silence, self.operator, note, expires_at_ms)?;
         let silence = Silence {
-            operator: self.operator,
+            operator: author.holder.take(),
             note: self.note,
             set_at_ms: self.issued_at_ms,
             expires_at_ms: self.expires_at_ms,
         };
-        replace(target, Some(silence), by)
+        replace(target, Some(silence), author)
     }
 }
 
 impl Apply for ClearSilence {
-    fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
-        let by = HistoryCommand::new(Action::ClearSilence, self.operator.as_deref(), None);
-        replace(target, None, by)
+    fn apply<S: Scenario>(self, mut target: Target<'_, '_, S>) -> Result<(), Failure> {
+        let author = target.author(Action::ClearSilence, self.operator, None, None)?;
+        replace(target, None, author)
     }
+}
+
+/// Does the object have a silence for a pattern with the operator and the note of this command?
+fn is_covered_by_its_pattern<S: Scenario>(
+    command: &SetSilence,
+    target: &mut Target<'_, '_, S>,
+) -> Result<bool, Failure> {
+    let object = target.context.objects.entry(target.key)?.get();
+    let active = object.and_then(|object| object.schedule.as_ref()?.active.as_ref());
+    Ok(active.is_some_and(|one| one.operator == command.operator && one.note == command.note))
 }
 
 /// An unknown object can be silenced too. It gets no state before its first report or override.
 fn replace<S: Scenario>(
     target: Target<'_, '_, S>,
     silence: Option<Silence>,
-    by: HistoryCommand,
+    author: Author,
 ) -> Result<(), Failure> {
     let (mut update, objects) = target.begin_update();
     // A command that is processed after its expiry still ends the previous silence.
@@ -60,7 +70,7 @@ fn replace<S: Scenario>(
     let expires_at_ms = silence.as_ref().map(|silence| silence.expires_at_ms);
     let object = entry.get_mut_or(Object::default);
     object.silence = silence.map(Box::new);
-    update.command = Some(by);
+    author.sign(&mut update, object);
     update.finish(
         object,
         Cause::Override,

@@ -1,6 +1,6 @@
 //! Discards the vote of an agent about one object.
 
-use common::schema::{Cause, WithdrawVote, incident::shortened};
+use common::schema::{ActionKind, Cause, IncidentAction, WithdrawVote, incident::shortened};
 
 use super::{Apply, Target, admission::check_end};
 use crate::{
@@ -30,6 +30,14 @@ impl Apply for WithdrawVote {
             expires_at_ms: self.expires_at_ms,
         };
         let object = entry.get_mut_or(Object::default);
+        let action = IncidentAction::new(
+            ActionKind::WithdrawVote,
+            self.operator.as_deref(),
+            update.now_ms,
+        )
+        .with_terms(self.note.as_deref(), self.expires_at_ms)
+        .with_target(Some(agent_id));
+        update.note_action(object, action);
         let was_trouble = object.withdraw(agent_id, withdrawal);
         let mut found = Findings {
             has_excluded_trouble: was_trouble,

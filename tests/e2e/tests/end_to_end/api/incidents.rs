@@ -14,6 +14,8 @@ use serde_json::{Value, json};
 
 use crate::report;
 
+const SITE: &str = "shop.example.com";
+
 #[derive(Debug, Deserialize)]
 struct Listed {
     object_id: String,
@@ -274,6 +276,89 @@ async fn any_instance_tells_an_incident_that_has_outlived_its_owner() -> Result<
                 .request(Method::GET, &format!("/v1/incidents{path}"), None)
                 .await?;
             ensure!(answer.status == expected, "{path}: {answer:?}");
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Sends a command for the site, and returns its result.
+async fn order(api: &Api, mut body: Value) -> Result<Value> {
+    body["objects"] = json!([SITE]);
+    let response = api.request(Method::PATCH, "/v1/objects?wait=10s", Some(&body));
+    let mut results: Value = response.await?.json()?;
+    Ok(results["results"][0].take())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_undo_reverts_only_its_own_action_and_the_timeline_names_everybody() -> Result<()> {
+    run_test("undo", async |app| {
+        let a = app.state_service("a", &[])?;
+        a.ready().await?;
+        let api = a.api().await?;
+        for (agent, kind) in [("berlin", "http-flood"), ("paris", "slow-read")] {
+            let report = SiteAttackReport {
+                attack_kind: Some(kind.to_owned()),
+                ..report(SITE, agent, UnderAttack, 1)
+            };
+            api.request(Method::POST, "/v1/reports?wait=10s", Some(&json!(report)))
+                .await?;
+        }
+        let take = |name| json!({"action": "ACKNOWLEDGE", "operator": name, "take_over": true});
+        let by_ann = order(&api, take("ann")).await?;
+        let by_bob = order(&api, take("bob")).await?;
+
+        let undo = json!({"set_at_ms": {SITE: by_ann["issued_at_ms"]}});
+        let end = json!({"action": "CLEAR_ACKNOWLEDGEMENT", "operator": "ann", "undo": undo});
+        let late = order(&api, end).await?;
+        ensure!(
+            late["status"] == 412 && late["detail"] == "bob has acknowledged it since",
+            "{late}"
+        );
+        let undo = json!({"set_at_ms": {SITE: by_bob["issued_at_ms"]}, "restores": "ann"});
+        let undone = order(
+            &api,
+            json!({"action": "ACKNOWLEDGE", "operator": "bob", "undo": undo}),
+        )
+        .await?;
+        ensure!(undone["status"] == 200, "{undone}");
+
+        let maintenance = json!({"objects": ["*"], "operator": "eve", "expires_in": "1h"});
+        api.request(
+            Method::PUT,
+            "/v1/silences/move?wait=10s",
+            Some(&maintenance),
+        )
+        .await?;
+        api.request(
+            Method::DELETE,
+            "/v1/silences/move?wait=10s&operator=dan",
+            None,
+        )
+        .await?;
+        let id = incidents(&api, "")
+            .await?
+            .pop()
+            .context("no incident")?
+            .incident
+            .id;
+        let path = format!("/v1/incidents/{id}?format=markdown");
+        let look = async || {
+            api.request(Method::GET, &path, None)
+                .await?
+                .json::<String>()
+        };
+        let is_complete = |text: &String| text.contains("`dan` ended the silence");
+        let timeline = until("the maintenance has ended", TIMEOUT, look, is_complete).await?;
+        for line in [
+            "- Acknowledged by `ann`",
+            "`berlin` reported UNDER ATTACK: 900/s `http-flood`",
+            "`paris` reported UNDER ATTACK: 900/s `slow-read`",
+            "`bob` acknowledged it",
+            "`bob` undid an action, so `ann` has it again",
+            "`eve` silenced it until",
+        ] {
+            ensure!(timeline.matches(line).count() == 1, "{line}: {timeline}");
         }
         Ok(())
     })
