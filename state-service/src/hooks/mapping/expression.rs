@@ -21,6 +21,7 @@ static LANGUAGE: LazyLock<Environment<'static>> = LazyLock::new(|| {
         json.sort_all_objects();
         fingerprint(&json.to_string())
     });
+    language.add_filter("_as_number", as_number);
     language.add_filter("lookup", filters::lookup);
     language.add_filter("forwarded_for", filters::forwarded_for);
     language.add_filter("parsed_apache_client", filters::parsed_apache_client);
@@ -39,7 +40,7 @@ pub(crate) fn fingerprint(text: &str) -> String {
 
 /// Compiles an expression, and checks its names. minijinja would notice a wrong name only when an alert needs it.
 pub(super) fn compile(source: &str) -> Result<Expression<'static, 'static>, String> {
-    let expression = LANGUAGE.compile_expression_owned(source.to_owned());
+    let expression = LANGUAGE.compile_expression_owned(with_numeric_comparisons(source));
     let expression = expression.map_err(|error| error.to_string())?;
     let mut variables = expression.undeclared_variables(false).into_iter();
     if let Some(name) = variables.find(|name| !VARIABLES.contains(&name.as_str())) {
@@ -66,6 +67,34 @@ pub(super) fn compile(source: &str) -> Result<Expression<'static, 'static>, Stri
         }
     }
     Ok(expression)
+}
+
+/// Makes `item.level < 10` hold for the text "3", too. For minijinja, each text is greater than all numbers, so a shipper that
+/// quotes numbers would silently turn findings into skipped records, or the reverse.
+fn with_numeric_comparisons(source: &str) -> String {
+    let is_code =
+        |at| without_literals(&source[..=at]).len() > without_literals(&source[..at]).len();
+    let mut code = String::new();
+    for (at, c) in source.char_indices() {
+        if matches!(c, '<' | '>') && is_code(at) {
+            let operand = source[at + 1..].trim_start_matches(['=', ' ', '-']);
+            if operand.starts_with(|c: char| c.is_ascii_digit()) {
+                code.push_str("|_as_number ");
+            }
+        }
+        code.push(c);
+    }
+    code
+}
+
+/// The number in a text. Any other value stays as it is.
+fn as_number(value: minijinja::Value) -> minijinja::Value {
+    let number = value
+        .as_str()
+        .and_then(|text| text.trim().parse::<f64>().ok());
+    number
+        .filter(|number| number.is_finite())
+        .map_or(value, Into::into)
 }
 
 /// The first name between a dot and a parenthesis. Values have no methods.
@@ -131,6 +160,25 @@ fn each_use_of_a_variable_is_found() {
     ] {
         let found = Vec::from_iter(used_paths(source).iter().map(|path| path.join(".")));
         assert_eq!(found.join(" "), expected, "{source}");
+    }
+}
+
+#[test]
+fn a_number_in_a_text_is_compared_as_a_number() {
+    let item = serde_json::json!({"level": "3", "count": 3, "tag": "a<1"});
+    let variables =
+        minijinja::Value::from(minijinja::value::Serde(serde_json::json!({"item": item})));
+    for (source, expected) in [
+        ("item.level < 10", true),
+        ("item.level>=10", false),
+        ("item.level > -0.5 and item.level <= 3", true),
+        ("item.count < 10 and item.tag | length > 2", true),
+        ("item.missing > 1", false),
+        ("item.tag == 'a<1'", true),
+        ("item.level < '10'", false),
+    ] {
+        let result = compile(source).unwrap().eval(&variables).unwrap();
+        assert_eq!(result.is_true(), expected, "{source}");
     }
 }
 
