@@ -22,7 +22,7 @@ const MAX_ACTIONS: usize = 50;
 pub struct IncidentDetails {
     /// The kind of trouble that most agents gave. `None` if no finding has a kind, or if several kinds are equally frequent.
     pub cause: Option<String>,
-    /// What the first 20 agents found: the first three different findings of each.
+    /// What the first 20 agents found, grouped by agent: the first three different findings of each.
     pub findings: Vec<AgentFinding>,
     /// The fields of the last state that had an alarm.
     pub fields: Option<Fields>,
@@ -164,13 +164,19 @@ impl IncidentDetails {
                 known.rate = rate;
             }
         } else if self.has_room_for(agent_id) {
-            self.findings.push(AgentFinding {
+            let last_own = self
+                .findings
+                .iter()
+                .rposition(|known| known.agent_id == agent_id);
+            let position = last_own.map_or(self.findings.len(), |last| last + 1);
+            let finding = AgentFinding {
                 agent_id: agent_id.to_owned(),
                 verdict: reported.verdict.map(str::to_owned),
                 kind: kind.map(str::to_owned),
                 rate,
                 at_ms: reported.at_ms,
-            });
+            };
+            self.findings.insert(position, finding);
             self.cause = self.most_frequent_kind().map(str::to_owned);
         }
     }
@@ -178,17 +184,16 @@ impl IncidentDetails {
     fn has_room_for(&self, agent_id: &str) -> bool {
         let agents = || self.findings.iter().map(|finding| &finding.agent_id);
         match agents().filter(|known| *known == agent_id).count() {
-            0 => self.findings.len() < MAX_LISTED || agents().unique().count() < MAX_LISTED,
+            0 => agents().dedup().count() < MAX_LISTED,
             own => own < MAX_FINDINGS_PER_AGENT,
         }
     }
 
     /// How many agents have given this kind of trouble.
-    #[must_use]
-    pub fn agents_with(&self, kind: &str) -> usize {
+    fn agents_with(&self, kind: &str) -> usize {
         let findings = self.findings.iter();
         let matching = findings.filter(|finding| finding.kind.as_deref() == Some(kind));
-        matching.unique_by(|finding| &finding.agent_id).count()
+        matching.map(|finding| &finding.agent_id).dedup().count()
     }
 
     fn most_frequent_kind(&self) -> Option<&str> {
@@ -286,7 +291,7 @@ mod tests {
     fn a_talkative_agent_leaves_room_for_the_others() {
         let names = (0..100).map(|number| number.to_string()).collect_vec();
         let reports = names.iter().cartesian_product(&names);
-        let reports = reports.map(|(agent, kind)| (&**agent, Some(&**kind), 1.0));
+        let reports = reports.map(|(kind, agent)| (&**agent, Some(&**kind), 1.0));
         let findings = details_of(&reports.collect_vec()).findings;
         let counts = findings.iter().counts_by(|one| &one.agent_id);
         assert_eq!(counts.into_values().collect_vec(), [3; 20]);
