@@ -5,20 +5,26 @@ use e2e::{Topics, run_test};
 
 use crate::{failover::cluster::FLAGS, kafka::misconfiguration::ends_saying};
 
-/// Writes the heartbeats of an instance of release 0.8, until Kafka fails.
+/// Writes a heartbeat of an instance of release 0.8.
+async fn write_heartbeat(topics: &Topics, beat: u64) -> Result<()> {
+    let row = serde_json::json!({
+        "version": 1, "incarnation": "old-1", "beat": beat, "endpoint": "http://127.0.0.1:1", "rack": null,
+        "status": "present", "transactional_ids": ["old-0"], "closed_for": 0, "tasks": {}, "stores": {},
+        "object_layout": 12, "sent_ms": 0, "suspected_after": 16,
+    });
+    let value = row.to_string().into_bytes();
+    let instances = &topics.names().instances;
+    topics
+        .produce(instances, Some(0), Some(b"old"), Some(&value))
+        .await?;
+    Ok(())
+}
+
+/// Writes the heartbeats after the first one, until Kafka fails.
 async fn beat_as_release_0_8(topics: &Topics) -> Result<()> {
     let mut interval = tokio::time::interval(std::time::Duration::from_millis(200));
-    for beat in 1_u64.. {
-        let row = serde_json::json!({
-            "version": 1, "incarnation": "old-1", "beat": beat, "endpoint": "http://127.0.0.1:1", "rack": null,
-            "status": "present", "transactional_ids": ["old-0"], "closed_for": 0, "tasks": {}, "stores": {},
-            "object_layout": 12, "sent_ms": 0, "suspected_after": 16,
-        });
-        let value = row.to_string().into_bytes();
-        let instances = &topics.names().instances;
-        topics
-            .produce(instances, Some(0), Some(b"old"), Some(&value))
-            .await?;
+    for beat in 2_u64.. {
+        write_heartbeat(topics, beat).await?;
         interval.tick().await;
     }
     Ok(())
@@ -32,6 +38,7 @@ async fn an_instance_starts_only_after_a_much_older_one_has_ended() -> Result<()
         ensure!(first.terminate().await? == 0);
 
         let topics = app.topics()?;
+        write_heartbeat(&topics, 1).await?;
         let mut refused = app.state_service("b", &FLAGS)?;
         tokio::select! {
             ended = beat_as_release_0_8(&topics) => anyhow::bail!("the heartbeats have ended: {ended:?}"),
