@@ -3,6 +3,8 @@
 /// Reports that are lost within this time count as one loss, so that a single bad batch does not look like a lasting
 /// fault; in ms.
 const SAME_LOSS_MS: i64 = 1_000;
+/// Losses that are less far apart than this are one series, even if reports count between them; in ms.
+const SAME_SERIES_MS: i64 = 3_600_000;
 /// Maximum length of a reason, in bytes.
 const MAX_REASON_BYTES: usize = 300;
 
@@ -15,6 +17,8 @@ pub struct Fates {
     last_lost_ms: Option<i64>,
     /// The time of the first loss since a report last counted.
     losing_since_ms: Option<i64>,
+    /// The time from the first to the last loss of the latest series, in ms.
+    pub series_ms: i64,
 }
 
 impl Fates {
@@ -27,6 +31,10 @@ impl Fates {
         // The clock may have been set back.
         let is_same_loss = |at_ms: i64| (-SAME_LOSS_MS..SAME_LOSS_MS).contains(&(now_ms - at_ms));
         if !self.last_lost_ms.is_some_and(is_same_loss) {
+            self.series_ms = match self.last_lost_ms.map(|at_ms| now_ms - at_ms) {
+                Some(gap_ms @ 0..SAME_SERIES_MS) => self.series_ms + gap_ms,
+                _ => 0,
+            };
             self.last_lost_ms = Some(now_ms);
             self.losing_since_ms.get_or_insert(now_ms);
             reason[..reason.floor_char_boundary(MAX_REASON_BYTES)].clone_into(&mut self.reason);

@@ -17,6 +17,9 @@ const SHOWN_FOR_MS: i64 = 2 * 60_000;
 pub(super) struct Loss {
     pub(super) at_ms: i64,
     reason: String,
+    /// See [`Fates::series_ms`]. An instance of an earlier release does not send it.
+    #[serde(default)]
+    series_ms: Option<i64>,
 }
 
 impl Loss {
@@ -24,11 +27,20 @@ impl Loss {
         Some(Self {
             at_ms: fates.last_lost_ms()?,
             reason: fates.reason.clone(),
+            series_ms: Some(fates.series_ms),
         })
     }
 
     pub(super) fn is_recent(&self, now_ms: i64) -> bool {
         (-MAX_LAG_MS..=SHOWN_FOR_MS).contains(&now_ms.saturating_sub(self.at_ms))
+    }
+
+    /// Can further losses be expected, even though reports have counted since? After a single loss, no. An agent that
+    /// has lost some of its reports for a while must go without a loss for twice as long.
+    pub(super) fn may_recur(&self, now_ms: i64) -> bool {
+        let quiet_ms = now_ms.saturating_sub(self.at_ms).max(0);
+        self.series_ms
+            .is_none_or(|series_ms| quiet_ms < series_ms.saturating_mul(2))
     }
 
     /// `what` says which reports are lost.

@@ -321,7 +321,7 @@ impl AlertingFacts {
         })
     }
 
-    /// The losses that are recent, or are the reason that an agent is silent. A muted agent has none.
+    /// The losses that are recent and not fixed, or are the reason that an agent is silent. A muted agent has none.
     fn losses_of_agents(
         &self,
         voters: &Voters,
@@ -331,11 +331,16 @@ impl AlertingFacts {
         let mut problems = Vec::new();
         for (agent_id, loss) in &self.losses {
             let is_last = Some(loss.at_ms) > roster.get(agent_id).counted_ms;
-            let is_shown =
-                loss.is_recent(application.now_ms) || is_last && voters.is_missing(agent_id);
+            let is_recent = loss.is_recent(application.now_ms);
+            let (is_shown, which) = if is_last {
+                (is_recent || voters.is_missing(agent_id), "reports")
+            } else {
+                let may_recur = loss.may_recur(application.now_ms);
+                (is_recent && may_recur, "some reports")
+            };
             if is_shown && !application.is_muted(agent_id) {
                 let mut problem =
-                    loss.problem(&format!("reports of agent {agent_id} do not count"));
+                    loss.problem(&format!("{which} of agent {agent_id} do not count"));
                 // Anybody can invent names, and each name would be a warning of its own.
                 problem.agent_id = voters.contains(agent_id).then(|| agent_id.clone());
                 problems.push(problem);

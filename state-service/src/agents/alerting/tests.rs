@@ -397,6 +397,27 @@ fn lost_reports_block_nothing_and_end_by_themselves() {
 }
 
 #[test]
+fn right_reports_end_the_warning_unless_the_losses_keep_recurring() {
+    const SOME: Option<&str> = Some("some reports of agent a do not count: bad");
+    // The seconds of the losses, that of the next report that counts, and that of the question.
+    for (losses, counted, asked, expected) in [
+        (&[10][..], 11, 11, None),
+        (&[10, 15], 16, 24, SOME),
+        (&[10, 15], 16, 25, None),
+        (&[10, 310], 311, 430, SOME),
+        (&[10, 310], 311, 431, None),
+        (&[10, DAY], DAY + 1, DAY + 1, None),
+    ] {
+        let mut world = World::default();
+        losses.iter().for_each(|second| world.lose("a", *second));
+        world.count("a b", counted);
+        let problems = world.status(asked).problems;
+        let detail = problems.first().map(|one| one.detail.as_str());
+        assert_eq!(detail, expected, "{losses:?} at {asked}");
+    }
+}
+
+#[test]
 fn a_refused_login_shows_until_the_agents_at_its_address_are_heard() {
     for (address, path, at_ms, shows) in [
         ("192.0.2.1", "/v1/reports", 2_000, true),
