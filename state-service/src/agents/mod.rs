@@ -98,6 +98,11 @@ impl AgentService {
         }
     }
 
+    /// The fewest agents with the weight 1 that can raise an alarm.
+    pub(crate) fn needed_for_alarm(&self) -> usize {
+        self.rules.for_objects().needed
+    }
+
     /// All agents. With `only_expected`, only those that are expected or muted.
     pub(crate) async fn list(&self, only_expected: bool) -> ObjectResult<AgentList> {
         let mut list = self.gather(only_expected).await?;

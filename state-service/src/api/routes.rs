@@ -123,6 +123,8 @@ fn scenario_operations() -> Vec<Operation<ScenarioApp>> {
             .writes().answers::<WrittenToAll>(),
         Operation::new(M::GET, OverriddenObject::PATH, silences::overrides, "List the overrides")
             .query::<ListOptions>().without(&["verdict", "incident", "field"]).answers::<Page<OverriddenObject>>(),
+        Operation::new(M::GET, "/v1/scenario", scenarios::describe, "Describe the scenario's rule and its reports")
+            .answers::<scenarios::ScenarioDescription>(),
         Operation::new(M::GET, "/v1/scenarios", scenarios::list, "List the scenarios of the installation")
             .answers::<scenarios::InstalledScenarios>(),
         Operation::new(M::GET, "/v1/agents", agents::list, "List the agents")

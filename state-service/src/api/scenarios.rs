@@ -1,11 +1,12 @@
-//! Tells the page which scenarios are behind the same proxy, and which other pages it links to.
+//! Describes this scenario for the page, and lists the scenarios behind the same proxy and the other pages to link to.
 
 use axum::Json;
 use schemars::JsonSchema;
 use serde::Serialize;
+use serde_json::Value;
 
 use super::extract::App;
-use crate::config::PageLink;
+use crate::{config::PageLink, objects::example::ExampleReport};
 
 /// The scenarios of an installation, in the order of `--installed-scenarios`.
 #[derive(Debug, Clone, Serialize, JsonSchema)]
@@ -42,4 +43,28 @@ impl InstalledScenarios {
 /// GET /v1/scenarios
 pub(super) async fn list(app: App) -> Json<InstalledScenarios> {
     Json(app.scenarios.clone())
+}
+
+/// What a client needs to present a scenario that it does not know.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct ScenarioDescription {
+    /// The fewest agents with the weight 1 that can raise an alarm.
+    agents_for_alarm: usize,
+    /// Does the number of votes for each verdict decide? It does not if votes are numbers, or if the rule reads the reports.
+    counts_votes: bool,
+    /// The Avro schema of a report.
+    report_schema: Value,
+    /// Null if the scenario rejects the generated report.
+    example: Option<ExampleReport>,
+}
+
+/// GET /v1/scenario
+pub(super) async fn describe(app: App) -> Json<ScenarioDescription> {
+    let scenario = &*app.objects.scenario;
+    Json(ScenarioDescription {
+        agents_for_alarm: app.agents.needed_for_alarm(),
+        counts_votes: scenario.counts_votes(),
+        report_schema: serde_json::from_str(scenario.report_schema().text()).unwrap_or_default(),
+        example: ExampleReport::of(scenario),
+    })
 }

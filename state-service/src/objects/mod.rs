@@ -15,6 +15,7 @@ use crate::cluster::{Cluster, ClusterError, position::RecordPosition};
 
 pub(crate) mod bulk;
 pub(crate) mod commands;
+pub(crate) mod example;
 pub(crate) mod execute;
 pub(crate) mod fields;
 pub(crate) mod filter;

@@ -7,12 +7,12 @@ use std::{borrow::Cow, collections::BTreeMap};
 
 use common::{
     avro::Schema,
-    process::time::now_ms,
-    schema::{CheckCodec, ObjectState, Severity, UNDETERMINED, Verdict as _},
+    process::{panics, time::now_ms},
+    schema::{CheckCodec, ObjectState, Severity, UNDETERMINED, Verdict as _, VoteValue as _},
 };
 use engine::{
     runtime::store::{IdDigest, IsMarked, Store, StoreError},
-    scenario::Scenario,
+    scenario::{Scenario, VoteOf},
     service::Rejected,
     voting::processor::{census::Census, routine, view},
 };
@@ -59,6 +59,10 @@ pub(crate) trait AnyScenario: Send + Sync {
     fn question(&self) -> Option<&str>;
     fn rule_file(&self) -> Option<&str>;
     fn report_fields(&self) -> &[&'static str];
+    fn report_schema(&self) -> &Schema;
+    /// Does the number of votes for each verdict decide? It does not if votes are numbers, or if the rule depends on
+    /// what is in the reports or on who has sent them.
+    fn counts_votes(&self) -> bool;
     fn freshness_ms(&self) -> i64;
     /// Without `UNDETERMINED`.
     fn verdicts(&self) -> Vec<KnownVerdict>;
@@ -145,6 +149,21 @@ impl<S: Scenario> AnyScenario for TypedScenario<S> {
 
     fn report_fields(&self) -> &[&'static str] {
         self.0.scenario.report_fields()
+    }
+
+    fn report_schema(&self) -> &Schema {
+        self.0.reports.schema()
+    }
+
+    fn counts_votes(&self) -> bool {
+        let are_votes_verdicts = VoteOf::<S>::from_index(0).is_some_and(|vote| {
+            let mut verdicts = S::Verdict::all().iter();
+            verdicts.any(|verdict| vote.label() == verdict.name())
+        });
+        let agents_for_alarm = || view::agents_for_alarm(&*self.0.scenario, &[], now_ms());
+        are_votes_verdicts
+            && !S::READS_REPORTS
+            && panics::catch(agents_for_alarm).is_ok_and(|agents| agents.is_some())
     }
 
     fn freshness_ms(&self) -> i64 {
