@@ -17,22 +17,14 @@ const CHOICES = { release: { ...ACTS.override, label: "Release", done: "released
 export const ENDS = { "15m": "for 15 min", "1h": "for 1 h", "2h": "for 2 h", "8h": "for 8 h", "1d": "for 1 day", "7d": "for 7 days" };
 
 /**
- * Writes that are running or have failed, by object id: `{isBusy}` or `{what, error, isUncertain, repeat, version}`.
- * `repeat` sends the write again. When the object changes, `repeat` becomes null, and `version` the new version of the
- * object.
+ * Writes that are running or have failed, by object id: `{isBusy}` or `{what, error, repeat}`. `repeat` sends the write
+ * again.
  */
 export const attempts = new Map();
 
-/**
- * Updates a failed write after its object has changed. The page no longer offers to repeat the write, because it may be
- * wrong for the new state. The page forgets the write after another change, or if the write may have been applied.
- * Several parts of the page report the same change, so this compares `version`.
- */
-export function objectChanged(id, version) {
-  const attempt = attempts.get(id);
-  if (!attempt?.error || attempt.version === version) return;
-  if (attempt.repeat && !attempt.isUncertain) attempts.set(id, { ...attempt, repeat: null, version });
-  else attempts.delete(id);
+/** Forgets a failed write after its object has changed. Its error is about the past, and repeating it may be wrong now. */
+export function objectChanged(id) {
+  if (attempts.get(id)?.error) attempts.delete(id);
 }
 
 /**
@@ -93,24 +85,30 @@ function writer() {
   return [document.createTextNode("as "), h("bdi", { translate: "no" }, name), ...(me?.name ? [] : [document.createTextNode(" "), change])];
 }
 
-/** Sends one order for many objects. Returns a result for each, with `error` unless it was applied or skipped. */
-async function send(ids, order) {
+/**
+ * Sends one order for many objects, to the scenario at `url`. Returns a result for each, with `error` unless it was applied or
+ * skipped.
+ */
+async function send(ids, order, url = "") {
   const results = [];
   for (let from = 0; from < ids.length; from += AT_ONCE) {
     const objects = ids.slice(from, from + AT_ONCE);
-    const request = { method: "PATCH", headers: { "content-type": "application/json" }, body: JSON.stringify({ ...order, objects }) };
+    const undo = order.undo && { ...order.undo, set_at_ms: Object.fromEntries(objects.map((id) => [id, order.undo.set_at_ms.get(id)])) };
+    const request = { method: "PATCH", headers: { "content-type": "application/json" }, body: JSON.stringify({ ...order, undo, objects }) };
     try {
-      const { body } = await ask("v1/objects?wait=10s", { ...request, signal: AbortSignal.timeout(30_000) });
+      const { body } = await ask(`${url}v1/objects?wait=10s`, { ...request, signal: AbortSignal.timeout(30_000) });
       results.push(...body.results);
     } catch ({ status = 504, message, name }) {
       const detail = ["TypeError", "TimeoutError"].includes(name) ? "no response; it may still be applied" : message;
       results.push(...objects.map((object_id) => ({ object_id, status, detail })));
     }
   }
-  return results.map(({ object_id: id, status, detail, before }) => {
+  return results.map(({ object_id: id, status, detail, before, issued_at_ms }) => {
     const errors = { 200: null, 409: null, 202: "stored, but not applied within 10 s", 403: `not allowed: ${detail}` };
     const error = status in errors ? errors[status] : detail;
-    return { id, before, error, isSkipped: status === 409, isUncertain: status === 202 || status >= 500 };
+    const isEnd = order.action.startsWith("CLEAR_");
+    const isSkipped = status === 409 || (status === 200 && isEnd && !before);
+    return { id, before, error, isSkipped, isOvertaken: status === 412, setAtMs: isEnd ? null : issued_at_ms };
   });
 }
 
@@ -130,25 +128,26 @@ async function release(ids, { operator, note }) {
 }
 
 /** The `expires_in` that gives back an act without a fixed end. */
-export const openEnd = (act) => (act.verdict && !act.ends_with_incident ? "never" : null);
+const openEnd = (act) => (act.verdict && !act.ends_with_incident ? "never" : null);
 
 /**
  * The orders that give objects back what they had before an act, each with its `ids`. `results` are those of the objects
- * that the act has changed. `kind` is an entry of `ACTS`.
+ * that the act has changed. `kind` is an entry of `ACTS`. The service applies an order only if nobody has acted since.
  */
 export function reversal(kind, results, by) {
   const orders = new Map();
-  for (const { id, before } of results) {
+  for (const { id, before, setAtMs } of results) {
     const leftMs = before?.expires_at_ms == null ? null : before.expires_at_ms - clock.now();
     const order = before && !(leftMs !== null && leftMs <= 0)
       ? {
-        action: kind.set, verdict: before.verdict, operator: before.operator, note: before.note, take_over: true,
+        action: kind.set, verdict: before.verdict, operator: by, note: before.note, undo: { restores: before.operator },
         expires_in: leftMs ? `${Math.ceil(leftMs / 1_000)}s` : openEnd(before),
       }
-      : { action: kind.clear, operator: by };
+      : { action: kind.clear, operator: by, undo: { restores: null } };
     const key = JSON.stringify(order);
-    if (!orders.has(key)) orders.set(key, { order, ids: [] });
+    if (!orders.has(key)) orders.set(key, { order: { ...order, undo: { ...order.undo, set_at_ms: new Map() } }, ids: [] });
     orders.get(key).ids.push(id);
+    orders.get(key).order.undo.set_at_ms.set(id, setAtMs);
   }
   return [...orders.values()];
 }
@@ -162,14 +161,31 @@ export function tell(text, results, undo, isFailed = false) {
   operator.acted();
 }
 
-async function undo(kind, written, by) {
+async function undo(kind, written, by, url) {
   operator.last = { text: "Undoing…", atMs: Date.now() };
   operator.changed();
   const results = [];
-  for (const { order, ids } of reversal(kind, written, by)) results.push(...(await send(ids, order)));
-  const undone = new Set(results.filter((one) => !one.error).map((one) => one.id));
-  const left = written.filter(({ id }) => !undone.has(id));
-  tell(undone.size > 0 && `✓ Undone for ${count(undone.size, "object")}`, results, left.length ? () => undo(kind, left, by) : null);
+  for (const { order, ids } of reversal(kind, written, by)) results.push(...(await send(ids, order, url)));
+  const undone = results.filter((one) => !one.error);
+  const overtaken = results.filter((one) => one.isOvertaken);
+  const failed = results.filter((one) => one.error && !one.isOvertaken);
+  const failedIds = new Set(failed.map(({ id }) => id));
+  const text = [
+    undone.length > 0 && `✓ Undone for ${count(undone.length, "object")}`,
+    overtaken.length > 0 && `✕ Not undone for ${overtaken.length > 1 ? `${count(overtaken.length, "object")}, such as ` : ""}${idText(overtaken[0].id)}: ${overtaken[0].error}`,
+  ].filter(Boolean).join(", ");
+  tell(text, failed, failed.length ? () => undo(kind, written.filter(({ id }) => failedIds.has(id)), by, url) : null, overtaken.length > 0);
+}
+
+/** Ends the silence or the override of an object in the scenario at `url`. */
+export async function endIn(url, id, what) {
+  const by = await name();
+  if (by === undefined) return;
+  const kind = Object.values(ACTS).find((one) => one.what === what);
+  const results = await send([id], { action: kind.clear, operator: by }, url);
+  const [{ error, isSkipped }] = results;
+  const text = isSkipped ? `The ${what} had already ended` : `✓ The ${what} has ended`;
+  tell(!error && text, results, error || isSkipped ? null : () => undo(kind, results, by, url));
 }
 
 /**
@@ -194,8 +210,8 @@ export async function perform(ids, act, fields = {}) {
   operator.changed();
   const results = await (act === "release" && !endsHold ? release : send)(idle, order);
   const what = { override: `Set to ${words(fields.verdict)}`, end: `End the ${fields.what}` }[act] ?? kind.label;
-  for (const { id, error, isUncertain } of results) {
-    if (error) attempts.set(id, { what, error, isUncertain, repeat: () => perform([id], act, fields) });
+  for (const { id, error } of results) {
+    if (error) attempts.set(id, { what, error, repeat: () => perform([id], act, fields) });
     else attempts.delete(id);
   }
   const handled = results.filter((one) => !one.error);
@@ -203,7 +219,7 @@ export async function perform(ids, act, fields = {}) {
   const skipped = handled.length - written.length;
   const text = [
     written.length > 0 && (isEnd ? `✓ ${count(written.length, kind.what)} ended` : `✓ ${count(written.length, "object")} ${kind.done}`),
-    skipped > 0 && `${count(skipped, "object")} skipped: already ${kind.done}`,
+    skipped > 0 && `${count(skipped, "object")} skipped: already ${isEnd ? "ended" : kind.done}`,
   ].filter(Boolean).join(", ");
   tell(text, results, written.length && !endsHold ? () => undo(kind, written, by) : null);
   return handled.map(({ id }) => id);
@@ -234,6 +250,10 @@ export class Form {
   /** Have all of them, and has one of them, a held alarm? The owner sets these, too. */
   isHeld = false;
   hasHeld = false;
+  /** Is its object one that the service does not have? The owner sets this, too. */
+  isUnknown = false;
+  /** Who has acknowledged its only object. The owner sets this, too. */
+  holder = null;
   #dismisses = false;
 
   /**
@@ -282,7 +302,9 @@ export class Form {
   /** Shows the current number of objects, and why the last attempt has failed. */
   render() {
     const { summary } = this.#page;
-    const offered = { release: this.isRoutine || this.isHeld, acknowledge: !this.isRoutine && (!summary || canAlarm(summary.severities)), silence: true, override: true };
+    const offered = this.isUnknown
+      ? { override: true }
+      : { release: this.isRoutine || this.isHeld, acknowledge: !this.isRoutine && (!summary || canAlarm(summary.severities)), silence: true, override: true };
     for (const [act, label] of this.#labels) label.hidden = !offered[act];
     // The release of a held alarm cannot be undone, so it is never the default.
     const act = offered[this.#wanted] ? this.#wanted : Object.keys(offered).find((one) => offered[one] && !(one === "release" && this.isHeld));
@@ -297,7 +319,8 @@ export class Form {
     this.verdict.hidden = this.#act !== "override";
     const ids = this.#ids();
     const many = ids.length > 1 ? ` ${count(ids.length, "object")}` : "";
-    const label = this.#act === "override" ? `Set${many} to ${words(this.verdict.value)}` : `${CHOICES[this.#act].label}${many}`;
+    const takesOver = this.#act === "acknowledge" && this.holder && this.holder !== (operator.me?.name ?? typedName());
+    const label = this.#act === "override" ? `Set${many} to ${words(this.verdict.value)}` : takesOver ? "Take over" : `${CHOICES[this.#act].label}${many}`;
     this.button.textContent = this.#isBusy ? "Sending…" : label;
     this.button.disabled = this.#isBusy || !mayOperate() || !ids.length;
     this.button.title = mayOperate() ? "" : "You may only read";

@@ -1,7 +1,7 @@
 // The agents: when each was last heard, which are silent or disagree, and whose messages were refused. Also the dialogs
 // that mute an agent and withdraw a vote.
 
-import { ENDS, mayOperate, name, tell } from "./acts.js";
+import { ENDS, mayOperate, name, operator, tell } from "./acts.js";
 import { failure } from "./poll.js";
 import { ago, ask, count, duration, fill, h, idText, objectPath, time } from "./show.js";
 
@@ -97,11 +97,21 @@ const mutePath = (id) => `v1/agents/${encodeURIComponent(id)}/mute`;
 /** @param {string} id */
 const unmute = (id) => command("DELETE", mutePath(id), null, `${idText(id)} is unmuted`);
 
+/** Undoes a mute, unless a colleague has changed it since. @param {string} id */
+async function undoMute(id) {
+  const { agents, agentsError } = await readAgents();
+  const current = agents?.find((agent) => agent.agent_id === id)?.mute;
+  const own = (await name()) ?? /** @type {?{name: string}} */ (operator.me)?.name;
+  if (current && current.operator === own) return unmute(id);
+  const why = agentsError || (current ? `${current.operator ?? "somebody"} has muted it since` : "the mute has ended since");
+  tell(`✕ Not undone for ${idText(id)}: ${why}`, [], null, true);
+}
+
 /** @param {Agent} agent */
 function mute({ agent_id: id, mute: before }) {
   const what = h("p", {}, "The votes of ", h("b", {}, foreign(idText(id))), " stop counting on all objects, until the mute ends.");
   askOrder("Mute", [what], { "1d": ENDS["1d"] },
-    (fields) => command("PUT", mutePath(id), fields, `${idText(id)} is muted`, before ? undefined : () => unmute(id)));
+    (fields) => command("PUT", mutePath(id), fields, `${idText(id)} is muted`, before ? undefined : () => undoMute(id)));
 }
 
 /** A button that withdraws the vote of one of these agents; null if there is nothing to offer. @param {string} objectId @param {string[]} agentIds */
@@ -141,6 +151,14 @@ function agentSection(agent, isCounted) {
     agent.last_refusal && h("p", { class: isRefused(agent) ? "failed" : null }, complaint("Refused", agent.last_refusal)),
     agent.last_warning && h("p", {}, complaint("Warned", agent.last_warning)));
 }
+
+/**
+ * The late reports that are still a problem. The service remembers them for two minutes, but it also knows when their agents
+ * are on time again.
+ * @template T @param {T[]} late @param {{problems: object[], agentsError: string}} agents the result of `readAgents`
+ */
+export const stillLate = (late, { problems, agentsError }) =>
+  (agentsError || problems.some((one) => "reason" in one && one.reason === "reports_lost") ? late : []);
 
 /**
  * Reads the expected and the muted agents of a scenario, and why alarms may not get through. `agentsError` says why

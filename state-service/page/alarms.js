@@ -1,6 +1,7 @@
 // Reads GET /v1/alarms regularly, for what the watch cannot tell: present rates, and trouble behind a verdict that is
 // not an alarm.
 
+import { tiedKinds } from "./findings.js";
 import { ask, clock } from "./show.js";
 import { row } from "./watch.js";
 
@@ -64,7 +65,7 @@ export class Alarms {
     if (!row.votes && row.condition === "silent") return row;
     // The peak of an alarm that has just begun is its present rate.
     if (!now) return row.condition === "alarm" && clock.now() - row.since < CALM_MS ? { ...row, rate: row.peak } : row;
-    return { ...row, rate: now.rate, kind: now.kind ?? row.kind, peak: now.peak_rate ?? row.peak, curve: now.curve };
+    return { ...row, rate: now.rate, kind: tiedKinds(row.incident) ?? now.kind ?? row.kind, peak: now.peak_rate ?? row.peak, curve: now.curve };
   }
 
   /** Takes a transition from the watch; `fresh` is null if the object was deleted. */

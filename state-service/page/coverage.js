@@ -5,7 +5,7 @@ import { ask, count } from "./show.js";
 
 /**
  * @typedef {{url: string}} Scenario
- * @typedef {{pattern: string, text: string, isWrong?: boolean}} Line
+ * @typedef {{pattern: string, text: string, isWrong?: boolean, ids?: string[], isComplete?: boolean}} Line `ids` are the objects that were counted
  */
 
 /** No more objects than this are counted in a scenario. */
@@ -17,15 +17,24 @@ export async function countCovered(pattern, scenarios) {
   try {
     /** @type {{objects: {object_id: string}[], next?: string}[]} */
     const pages = await Promise.all(scenarios.map(async ({ url }) => (await ask(`${url}v1/objects?${query}`)).body));
-    const { size } = new Set(pages.flatMap((page) => page.objects.map((one) => one.object_id)));
-    if (pages.some((page) => page.next)) return { pattern, text: size ? `at least ${count(size, "object")}` : "not counted: too many objects" };
-    return { pattern, text: size ? count(size, "object") : "no object yet", isWrong: !size };
+    const ids = [...new Set(pages.flatMap((page) => page.objects.map((one) => one.object_id)))];
+    if (pages.some((page) => page.next)) return { pattern, ids, text: ids.length ? `at least ${count(ids.length, "object")}` : "not counted: too many objects" };
+    return { pattern, ids, isComplete: true, text: ids.length ? count(ids.length, "object") : "no object yet", isWrong: !ids.length };
   } catch (error) {
     return { pattern, text: `not counted: ${/** @type {Error} */ (error).message}`, isWrong: true };
   }
 }
 
+/** How many objects the patterns cover together, such as "at least 500 objects"; empty if that is not known. @param {Line[]} lines */
+export function totalCovered(lines) {
+  const { size } = new Set(lines.flatMap((line) => line.ids ?? []));
+  if (lines.length && lines.every((line) => line.isComplete)) return count(size, "object");
+  return size ? `at least ${count(size, "object")}` : "";
+}
+
 export class Coverage {
+  /** Is a pattern still to be counted? */
+  isCounting = false;
   #show;
   /** The number of the latest update. Earlier ones stop. */
   #latest = 0;
@@ -42,7 +51,10 @@ export class Coverage {
     const number = ++this.#latest;
     /** @param {string} pattern */
     const key = (pattern) => `${scenarios.length} ${pattern}`;
-    const show = () => this.#show(patterns.map((pattern) => this.#counted.get(key(pattern)) ?? { pattern, text: "…" }));
+    const show = () => {
+      this.isCounting = patterns.some((pattern) => !this.#counted.has(key(pattern)));
+      this.#show(patterns.map((pattern) => this.#counted.get(key(pattern)) ?? { pattern, text: "…" }));
+    };
     show();
     await new Promise((resolve) => setTimeout(resolve, TYPING_MS));
     for (const pattern of patterns) {

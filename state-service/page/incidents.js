@@ -1,6 +1,7 @@
 // Holds the incidents that the timeline shows. Reading the archive is expensive for the service. So each time span is
 // read once, and the watch keeps the incidents current.
 
+import { causeOf } from "./findings.js";
 import { ask, clock } from "./show.js";
 
 /** The page reads at most this many pages of 1,000 incidents for a time span. */
@@ -95,8 +96,8 @@ export class Incidents {
     this.isCut ||= over.length > 0;
   }
 
-  #keep(object_id, { agents, ...incident }, heardMs) {
-    this.#all.set(incident.id, { ...incident, object_id, heardMs });
+  #keep(object_id, { agents, details, ...incident }, heardMs) {
+    this.#all.set(incident.id, { ...incident, cause: causeOf({ ...incident, details }), object_id, heardMs });
   }
 
   /**

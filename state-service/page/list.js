@@ -1,13 +1,15 @@
 // The list of objects. Watched verdicts come from the watch; all others are read from the API, page by page.
 
 import { attempts, objectChanged } from "./acts.js";
+import { described } from "./description.js";
+import { columnsOf, fieldFilter, fieldHeads, hasField } from "./fields.js";
 import { written } from "./names.js";
-import { firstSteps } from "./overview.js";
 import { groupRow, objectRow } from "./row.js";
 import { TYPING_MS, isPattern, searchFilter } from "./search.js";
-import { ago, ask, canAlarm, count, fill, h, isCause, morph, number, objectPath, time, unit, words } from "./show.js";
+import { ago, ask, canAlarm, count, fill, h, morph, number, objectPath, quoted, time, unit } from "./show.js";
 import { ORDERS, lines } from "./storm.js";
 import { row } from "./watch.js";
+import { firstSteps } from "./welcome.js";
 
 /** Number of rows that are shown at first, and that each click on "Show more" adds. */
 const STEP = 300;
@@ -48,6 +50,7 @@ export class List {
 
   #page;
   #limit = STEP;
+  #columns = columnsOf([]);
   /** What was read from the API for a verdict that is not watched. */
   #read = null;
   /** When a row was last read again, by object id. */
@@ -91,7 +94,7 @@ export class List {
   }
 
   render() {
-    const { find, group, sort } = this.#page.filter;
+    const { find, field, group, sort } = this.#page.filter;
     const verdict = chosen(this.#page);
     const { watch } = this.#page;
     // If the page was never live and cannot show all current states, it shows those that the API can read.
@@ -101,7 +104,7 @@ export class List {
     if (isWatched) {
       if (this.#read) [this.#read, this.#limit] = [null, Math.max(STEP, this.#limit)];
       const text = find.toLowerCase();
-      const fits = (row) => (!verdict || row.verdict === verdict) && (!text || `${row.id}\n${written(row.id)}`.toLowerCase().includes(text));
+      const fits = (row) => (!verdict || row.verdict === verdict) && hasField(row, field) && (!text || `${row.id}\n${written(row.id)}`.toLowerCase().includes(text));
       rows = this.#page.rows.filter(fits).sort(sort === "time" ? ORDERS.time : ORDERS.strength);
       const ids = new Set(this.selected.size ? rows.map((row) => row.id) : []);
       for (const id of this.selected) if (!ids.has(id)) this.selected.delete(id);
@@ -117,12 +120,24 @@ export class List {
     // Newer alarms can push a pinned row behind the limit.
     const visible = all.filter((row, place) => place < this.#limit || pinned.has(row.id));
     this.shown = arrange(visible, this.shown, pinned);
+    this.#columns = columnsOf(rows.length ? rows : this.shown);
     fill(document.getElementById("head"), [this.#head(rows)]);
     this.#draw(pinned);
     fill(document.getElementById("rest"), this.#rest(all, isWatched));
     document.getElementById("objects").hidden = !this.shown.length;
-    document.getElementById("objects").className = isRoutine(this.#page) ? "bans" : rows.some((row) => isCause(row.kind)) ? "causes" : "";
-    fill(document.getElementById("arrange"), isWatched && rows.length > 1 ? this.#switches(Boolean(all[0].members)) : []);
+    const { hasRates, hasKinds } = this.#columns;
+    document.getElementById("objects").className = isRoutine(this.#page) ? "bans" : hasRates ? (hasKinds ? "" : "no-kinds") : hasKinds ? "causes" : "no-rates no-kinds";
+    this.#drawTools(isWatched ? this.#page.rows : rows, isWatched && rows.length > 1 ? this.#switches(Boolean(all[0].members)) : []);
+  }
+
+  /** Draws the `switches`, and the filter with the fields of `rows`. */
+  #drawTools(rows, switches) {
+    const { filter, query, path } = this.#page;
+    const choose = (field) => (location.hash = `#${path()}${query({ ...this.#page.filter, field })}`);
+    const menu = (rows.length > 1 || filter.field) && fieldFilter(rows, filter.field, choose);
+    fill(document.getElementById("arrange"), [menu, ...switches].filter(Boolean));
+    const shown = document.getElementById("field");
+    if (shown && shown.value !== (filter.field ?? "")) shown.value = filter.field ?? "";
   }
 
   /**
@@ -142,7 +157,7 @@ export class List {
       const { id, since } = row;
       // The line above a group is new each time. So it is compared by what it shows.
       const content = row.members ? [row.members.map((one) => one.id), row.taken, row.rate, row.more, row.isOpen, this.selected.size].join() : row;
-      const looks = [content, this.selected.has(id), id === openId, attempts.get(id), ago(since), query()];
+      const looks = [content, this.selected.has(id), id === openId, attempts.get(id), ago(since), query(), JSON.stringify(this.#columns), described.countsVotes];
       let drawn = this.#drawn.get(id);
       if (!drawn) this.#drawn.set(id, (drawn = { tr: this.#row(row), looks }));
       else if (drawn.looks.some((one, i) => one !== looks[i])) {
@@ -175,11 +190,11 @@ export class List {
       onchange: () => this.pickAll(),
     });
     all.indeterminate = picked > 0 && picked < rows.length;
-    const [kind, since, taken] = isRoutine(this.#page) ? ["Reason", "Ends", "Action"] : [unit.isRate() ? "Kind" : "Cause", "Since", "Acknowledged by"];
+    const [kind, since, taken] = isRoutine(this.#page) ? ["Reason", "Ends", "Action"] : [unit.isRate() && this.#columns.hasRates ? "Kind" : "Cause", "Since", "Acknowledged by"];
     const head = (name, text) => h("th", { class: name, scope: "col" }, text);
     return h(
       "tr", {}, h("th", { class: "pick", scope: "col" }, all), head("name", "Object"), head("rate", unit.isRate() ? "Rate" : "Value"), head("curve", "Trend"),
-      head("kind", kind), head("since", since), head("agents", "Votes"), head("taken", taken),
+      head("kind", kind), fieldHeads(this.#columns, rows), head("since", since), head("agents", "Votes"), head("taken", taken),
     );
   }
 
@@ -196,24 +211,26 @@ export class List {
 
   #row(row) {
     const { openId, query, changed } = this.#page;
-    if (!row.members) return objectRow(row, { isSelected: this.selected.has(row.id), isOpen: row.id === openId, query: query() });
+    if (!row.members) return objectRow(row, { isSelected: this.selected.has(row.id), isOpen: row.id === openId, query: query(), columns: this.#columns });
     const toggle = () => {
       if (!this.#open.delete(row.id)) this.#open.add(row.id);
       changed();
     };
-    return groupRow(row, { selected: this.selected, toggle });
+    return groupRow(row, { selected: this.selected, toggle, columns: this.#columns });
   }
 
   #rest(rows, isWatched) {
     const more = (act) => h("button", { type: "button", onclick: act }, "Show more");
-    const { verdict, find } = this.#page.filter;
+    const { verdict, find, field } = this.#page.filter;
     // The overview has the other hits of a search, and says if there are none.
-    const hasOverview = find && !verdict;
+    const hasOverview = (find || field) && !verdict;
+    const isNew = !verdict && !find && !field && !this.#page.hasTrouble() && !Object.values(this.#page.counts).some(Boolean);
     if (!isWatched) {
       const { isBusy, error, next, atMs, isPartial } = this.#read;
       if (hasOverview && !next && !isPartial) return [];
       if (isBusy) return [h("p", {}, "Reading…")];
       if (error) return [h("p", { class: "failed" }, `Cannot read the objects: ${error} `, more(() => this.#more()))];
+      if (isNew && !rows.length && !isPartial) return [firstSteps()];
       const text = [count(rows.length, "object"), " by name, as of ", time(atMs, "second"), ". ", isPartial && "Others cannot be read. "];
       return [h("p", {}, text, next && more(() => this.#more()))];
     }
@@ -230,15 +247,14 @@ export class List {
     if (this.#page.hasTrouble()) return [this.#page.waiting()];
     if (hasOverview) return [];
     if (find) return [h("p", {}, "No such object here. Press Enter to look among all objects.")];
-    if (verdict) return [h("p", {}, `No object is ${words(verdict)}.`)];
-    if (Object.values(this.#page.counts).some(Boolean)) return [];
-    return [firstSteps()];
+    if (verdict) return [h("p", {}, `No object ${field ? "with this field " : ""}has the verdict ${quoted(verdict)}.`)];
+    return isNew ? [firstSteps()] : [];
   }
 
   /** Returns an empty list, which `#load` fills from the API. */
   #begin() {
-    const { watch, filter: { find } } = this.#page;
-    return { rows: [], isRoutine: isRoutine(this.#page), verdicts: chosen(this.#page) ?? watch.verdicts.join(), find, next: null };
+    const { watch, filter: { find, field } } = this.#page;
+    return { rows: [], isRoutine: isRoutine(this.#page), verdicts: chosen(this.#page) ?? watch.verdicts.join(), find, field, next: null };
   }
 
   /** Shows the next page of a verdict that is not watched. */
@@ -257,7 +273,7 @@ export class List {
   async #load(read) {
     read.error = null;
     try {
-      const query = new URLSearchParams({ verdict: read.verdicts, ...searchFilter(read.find), limit: PAGE, stale: "1d", partial: true });
+      const query = new URLSearchParams({ verdict: read.verdicts, ...searchFilter(read.find, read.field), limit: PAGE, stale: "1d", partial: true });
       if (read.next) query.set("after", read.next);
       const { body } = await ask(`v1/${read.isRoutine ? "routine" : "objects"}?${query}`);
       read.isPartial ||= body.partial;
@@ -306,7 +322,7 @@ export class List {
       watch.refresh(body);
       const place = this.#read?.rows.findIndex((row) => row.id === next.id) ?? -1;
       if (place >= 0) {
-        if (this.#read.rows[place].version !== body.version) objectChanged(next.id, body.version);
+        if (this.#read.rows[place].version !== body.version) objectChanged(next.id);
         this.#read.rows[place] = row(body, watch.severities);
       }
     } catch {
@@ -351,14 +367,6 @@ export class List {
   objectsAt(place) {
     const row = this.shown[place];
     return row ? row.members ?? [row] : [];
-  }
-
-  /** The id of the only object that fits the search; otherwise the text itself. */
-  async onlyHit(text) {
-    if (this.all.length) return this.all.length === 1 ? this.all[0].id : text;
-    const query = new URLSearchParams({ ...searchFilter(text), limit: 2 });
-    const hits = await ask(`v1/objects?${query}`).then(({ body }) => body.objects, () => []);
-    return hits.length === 1 ? hits[0].object_id : text;
   }
 
   /** Selects all objects of the list, also those that are not shown yet. If all are selected, selects none. */

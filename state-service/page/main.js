@@ -1,10 +1,12 @@
 // Connects the parts of the page: the address, the header, the keys, and the views.
 
 import { Form, endButtons, mayOperate, objectChanged, operator, perform } from "./acts.js";
-import { AgentsView, readAgents } from "./agents.js";
+import { AgentsView, readAgents, stillLate } from "./agents.js";
 import { Alarms } from "./alarms.js";
 import { Bell, isWorse, stayAwake } from "./bell.js";
 import { ClusterView, readNotices } from "./cluster.js";
+import { markCutRows } from "./cut.js";
+import { readDescription } from "./description.js";
 import { drawLinks, drawTabs, otherAlarms } from "./elsewhere.js";
 import { headline } from "./headline.js";
 import { showKeys } from "./help.js";
@@ -14,10 +16,10 @@ import { planMaintenance } from "./maintenance.js";
 import { NIGHT_MS, Night, caveat } from "./night.js";
 import { ObjectView } from "./object.js";
 import { Overview } from "./overview.js";
-import { Poll } from "./poll.js";
+import { Poll, failure } from "./poll.js";
 import { Installation, summaryOf } from "./scenarios.js";
 import { isPattern } from "./search.js";
-import { ask, badge, canAlarm, clock, count, duration, fill, h, idText, looks, number, objectLink, shade, time, unit, verdictsOf, words } from "./show.js";
+import { ask, badge, canAlarm, clock, count, duration, fill, h, idText, looks, number, objectLink, objectPath, shade, time, unit, verdictsOf, words } from "./show.js";
 import { Silences, SilencesView, isFromPattern, mentions } from "./silences.js";
 import { status } from "./status.js";
 import { IncidentView } from "./story.js";
@@ -43,6 +45,8 @@ const LANES = 112;
 const FEW_ROWS = 10;
 /** The same for the number of all objects. Of so many, the first few say nothing, and they would delay the alarms. */
 const FEW_OBJECTS = 1_000;
+/** The rules change only when the service restarts. */
+const DESCRIPTION_MS = 60_000;
 const OPERATOR_MS = 10_000;
 /** How long a text for screen readers stays. */
 const NEWS_MS = 10_000;
@@ -133,7 +137,7 @@ function say(text) {
 }
 
 function transition(old, fresh) {
-  if (fresh?.version !== old?.version) objectChanged((fresh ?? old).id, fresh?.version ?? null);
+  if (fresh?.version !== old?.version) objectChanged((fresh ?? old).id);
   if (old || fresh) page.alarms.take((fresh ?? old).id, fresh);
   if (fresh) page.incidents.take(fresh.id, fresh.incident);
   if (page.watch.wasLive && isWorse(old, fresh)) alarms.push(fresh);
@@ -167,13 +171,14 @@ const isNight = () => panelPath === "/night" || panelPath.startsWith("/incidents
 function navigate() {
   const [, path, search] = /^#?([^?]*)\??(.*)$/s.exec(location.hash);
   const given = new URLSearchParams(search);
-  const names = ["verdict", "find", "group", "sort", "span", "from", "until"];
+  const names = ["verdict", "find", "field", "group", "sort", "span", "from", "until"];
   const filter = Object.fromEntries(names.map((name) => [name, given.get(name) || null]));
   filter.find ??= "";
-  const isOtherList = filter.verdict !== page.filter.verdict || filter.find !== page.filter.find;
+  const isOtherList = ["verdict", "find", "field"].some((name) => filter[name] !== page.filter[name]);
   page.filter = filter;
   if (isOtherList) {
     list.reset();
+    fill(element("no-exact"), []);
     if (element("find").value.trim() !== filter.find) element("find").value = filter.find;
   }
   if (path !== panelPath) {
@@ -191,8 +196,7 @@ function navigate() {
     element("panel").hidden = !panel;
     element("panel").replaceChildren(...(panel?.elements ?? []));
     element("panel").scrollTop = 0;
-    // Hidden elements cannot have the focus.
-    if (panel && (wasInPanel || !element(isNight() ? "night" : "list").clientWidth)) element("panel").focus();
+    if (panel) element("panel").focus();
     if (closed && !panel && (wasInPanel || activeElement === document.body)) {
       (isNight() ? element("night") : closedId ? overview.link(closedId) ?? list.link(closedId) : element(PANELS.has(closedPath) ? `to-${closedPath.slice(1)}` : "to-now")).focus();
     }
@@ -215,6 +219,7 @@ function draw() {
   drawVerdicts(counts);
   drawStatus();
   if (document.hidden) return;
+  markCutRows();
   if (watch.away !== away.read) {
     page.incidents.forget();
     overview.forget();
@@ -247,20 +252,21 @@ function drawStatus() {
   // The counts of verdicts that are not watched are some seconds old. So they can lack the objects whose alarms have ended.
   const isCounted = Object.values(counts).some(Boolean) || !Object.values(page.summary.objects).some(Boolean);
   const isComplete = watch.wasLive && alarms.isRead && notices !== undefined && agents !== undefined && isCounted && !trouble;
-  const own = { scenario, severities, routine, late, behindMs, counts, rows, notices, cluster, agents, agentsError, problems, plannedWork, unread: alarms.error, isLost: isLost(), isComplete };
+  const own = { scenario, severities, routine, late: stillLate(late, page), behindMs, counts, rows, notices, cluster, agents, agentsError, problems, plannedWork, unread: alarms.error, isLost: isLost(), isComplete };
   const now = status({ ...own, others: installation.others, othersError: installation.error, isComplete: isComplete && installation.isListed });
   document.title = now.title;
   const icon = `page/${now.icon}.svg`;
   if (element("icon").getAttribute("href") !== icon) element("icon").setAttribute("href", icon);
   element("headline").className = now.look;
-  fill(element("headline"), headline(now, { rows, counts, severities, query, mentions: isLost() ? [] : mentions(page.silences.value), scenarios: installation.all.length, question }));
+  fill(element("headline"), headline(now, { rows, counts, severities, query, mentions: isLost() ? [] : mentions(page.silences.value), scenarios: installation.all.length, scenario, question }));
   drawTabs(element("scenarios"), installation.all, own);
   drawLinks(element("links"), installation.links);
 }
 
 /** Draws what is below the list. While no object is in trouble, the overview takes the place of the timeline. */
 function drawOverview() {
-  const { filter: { verdict, find }, summary, counts, rows, watch, installation } = page;
+  const { filter: { verdict }, summary, counts, rows, watch, installation } = page;
+  const find = page.filter.find || page.filter.field;
   const hasHistory = canAlarm(summary.severities);
   const isCalm = ![...rows, ...list.shown].some((row) => row.condition);
   timeline.element.hidden = !hasHistory || (isCalm && !verdict && (Boolean(find) || !list.shown.length));
@@ -465,6 +471,7 @@ function act(what) {
   const isBulk = list.selected.size > 0 && !isListHidden();
   const id = line?.id ?? page.openId;
   if (!isBulk && !id) return;
+  if (!isBulk && id === page.openId && panel.form.isUnknown && what !== "override") return;
   if (!isBulk && what === "acknowledge") return perform([id], what);
   if (!isBulk && page.openId !== id) {
     location.hash = objectLink(id, query());
@@ -510,14 +517,27 @@ element("find").addEventListener("input", (event) => {
   history.replaceState(null, "", `#${path()}${query({ ...page.filter, find: event.target.value.trim() })}`);
   navigate();
 });
-element("find").addEventListener("keydown", async (event) => {
-  const text = event.target.value.trim();
-  if (event.key !== "Enter" || !text) return;
-  // The list may not have the last letters yet.
-  draw();
-  const id = await list.onlyHit(text);
-  if (!id.includes("*")) location.hash = objectLink(id, query());
+element("find").addEventListener("keydown", ({ key, target, isComposing }) => {
+  if (key === "Enter" && !isComposing && target.value.trim()) openExactName(target.value.trim());
 });
+
+/** Opens the object with this name, in any spelling that the service accepts. Otherwise, the operator chooses among all matches. */
+async function openExactName(text) {
+  const isListed = page.rows.some((row) => row.id === text);
+  const found = isListed ? { id: text } : await ask(`${objectPath(text)}?stale=1d`).then(({ body }) => ({ id: body.object_id }), (error) => ({ error }));
+  if (element("find").value.trim() !== text) return;
+  location.hash = found.id ? objectLink(found.id, query()) : `#/${query({ ...page.filter, verdict: null, field: null })}`;
+  navigate();
+  if (found.id) return element("panel").focus();
+  draw();
+  element("scroll").focus();
+  if (text.includes("*")) return;
+  const isUnknown = found.error.status === 404 || found.error.status === 400;
+  const mayCreate = found.error.status === 404 && page.summary?.routine.length > 0;
+  fill(element("no-exact"), [h("span", {},
+    isUnknown ? `No object has exactly the name “${idText(text)}”. ` : `Cannot look for this name: ${failure(found.error)}. `,
+    mayCreate && h("a", { href: objectLink(text, query()) }, "Set its verdict"))]);
+}
 element("bell").onclick = () => {
   bell.toggle().then(changed);
   changed();
@@ -580,3 +600,4 @@ new Poll(async () => {
   Object.assign(page, facts);
 }, AGENTS_MS, changed);
 readOperator();
+new Poll(readDescription, DESCRIPTION_MS, changed);

@@ -1,14 +1,16 @@
 // The form that silences many objects for a time, and the writes of such a silence to several scenarios.
 
 import { name, tell } from "./acts.js";
-import { Coverage } from "./coverage.js";
+import { Coverage, totalCovered } from "./coverage.js";
 import { local } from "./night.js";
-import { ask, clock, fill, h } from "./show.js";
+import { ask, clock, duration, fill, h } from "./show.js";
 
 /** @import {Installation, Scenario} from "./scenarios.js" */
 
 const MAX_PATTERNS = 200;
-const DEFAULT_MS = 2 * 3_600_000;
+const HOUR_MS = 3_600_000;
+const DEFAULT_MS = 2 * HOUR_MS;
+const USUAL_HOURS = [0.5, 1, 2, 4, 8, 24, 168];
 
 /** Splits at line ends, at commas outside of `{a,b}`, and at spaces between hosts. Other names can have spaces. @param {string} text */
 const names = (text) => text.split(/\n|,(?![^{\n]*})/).flatMap((part) => {
@@ -78,8 +80,17 @@ export function planMaintenance(installation, objects) {
   const fields = () => /** @type {Record<string, string>} */ (Object.fromEntries(new FormData(form)));
   const chosen = () => installation.all.filter((one) => one.current || fields().scope === "all");
   const covered = h("ul", { class: "coverage", "aria-label": "Covered objects" });
-  const coverage = new Coverage((lines) => fill(covered, lines.map(({ pattern, text, isWrong }) =>
-    h("li", {}, h("bdi", { translate: "no" }, pattern), h("span", { class: isWrong ? "failed" : "quiet" }, text)))));
+  let total = "";
+  /** Has the operator been told that the objects are not counted yet? */
+  let isWarned = false;
+  const coverage = new Coverage((lines) => {
+    fill(covered, lines.map(({ pattern, text, isWrong }) =>
+      h("li", {}, h("bdi", { translate: "no" }, pattern), h("span", { class: isWrong ? "failed" : "quiet" }, text))));
+    total = coverage.isCounting ? "" : totalCovered(lines);
+    if (!button.disabled) button.textContent = `Silence ${total}`.trim();
+    if (isWarned && !coverage.isCounting) fill(output, []);
+    isWarned &&= coverage.isCounting;
+  });
   const countCovered = () => coverage.update([...new Set(names(fields().objects))].slice(0, MAX_PATTERNS), chosen());
   let lengthMs = DEFAULT_MS;
   /** @param {{target: HTMLInputElement}} event */
@@ -88,12 +99,34 @@ export function planMaintenance(installation, objects) {
     if (target.name === "start") form.querySelector("[name=end]").value = movedEnd(lengthMs, start) ?? end;
     if (target.name === "end") lengthMs = new Date(end).getTime() - new Date(start).getTime();
     if (["objects", "scope"].includes(target.name)) countCovered();
+    // The error was about the earlier input.
+    if (!isWarned) fill(output, []);
   };
+  /** A button that fills in a field. @param {string} label @param {string} name @param {() => ?string} value */
+  const shortcut = (label, name, value) => h("button", {
+    type: "button",
+    onclick() {
+      const target = form.querySelector(`[name=${name}]`);
+      target.value = value() ?? target.value;
+      oninput({ target });
+    },
+  }, label);
+  /** @param {number} hours */
+  const lasting = (hours) => shortcut(duration(hours * HOUR_MS), "end", () => {
+    const startMs = new Date(fields().start).getTime();
+    return local((startMs > clock.now() ? startMs : clock.now()) + hours * HOUR_MS);
+  });
   /** @param {SubmitEvent} event */
   const onsubmit = async (event) => {
     event.preventDefault();
     const { body, error: invalid } = silenceRequest(fields(), clock.now());
     if (!body) return fail(invalid);
+    // Counting can take long, and must not keep an operator from silencing a storm.
+    if (coverage.isCounting && !isWarned) {
+      isWarned = true;
+      return fail("Not sent: the objects are still being counted. Wait for their number, or press Silence again.");
+    }
+    isWarned = false;
     const by = await name();
     if (by === undefined) return;
     const scenarios = chosen();
@@ -105,7 +138,7 @@ export function planMaintenance(installation, objects) {
       return tell(!dialog.open && `✕ ${error}`, [], null, true);
     }
     dialog.close();
-    tell(`✓ The silence is ${body.starts_at ? "planned" : "active"}`, [], () => commandEach(scenarios, path, null, "The silence has ended"));
+    tell(`✓ The silence is ${body.starts_at ? "planned" : "active"}${total && `, and matches ${total} at present`}`, [], () => commandEach(scenarios, path, null, "The silence has ended"));
   };
   /** @param {string} label @param {string} name @param {number} ms */
   const moment = (label, name, ms) => h("label", {}, label, h("input", { type: "datetime-local", name, value: local(ms), required: name === "end" }));
@@ -115,9 +148,10 @@ export function planMaintenance(installation, objects) {
     h("label", {}, "Names or patterns, one on each line", h("textarea", {
       name: "objects", rows: "5", required: true, autocapitalize: "off", spellcheck: "false", placeholder: "shop.example.com\n*.acme.example\n192.0.2.0/24",
     }, objects.join("\n"))),
+    h("p", { class: "shortcuts" }, shortcut("All objects", "objects", () => "*"), h("span", { class: "quiet" }, "A host also covers its ports and paths.")),
     covered,
-    h("p", { class: "quiet" }, "For a whole site, write only its host, without a port or a path."),
     h("div", { class: "period" }, moment("Start", "start", clock.now()), moment("End", "end", clock.now() + DEFAULT_MS)),
+    h("p", { class: "shortcuts", role: "group", "aria-label": "Duration" }, h("span", { class: "quiet" }, "For"), USUAL_HOURS.map(lasting)),
     h("p", { class: "quiet" }, `Time zone: ${new Intl.DateTimeFormat().resolvedOptions().timeZone}`),
     h("label", {}, "Reason", h("input", { name: "note", autocomplete: "off", maxlength: "2000" })),
     installation.others.length > 0 && h("label", {}, "Scenarios", h("select", { name: "scope" },

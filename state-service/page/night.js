@@ -1,5 +1,6 @@
 // "Last night": the incidents of a time span, as a picture, a table and a text.
 
+import { cutId } from "./cut.js";
 import { endMs } from "./incidents.js";
 import { amount, clock, copyButton, count, duration, fill, h, idText, number, plain, time, words } from "./show.js";
 import { Timeline, fit } from "./timeline.js";
@@ -20,7 +21,8 @@ export function span({ span, from, until }, nowMs) {
 
 const lasted = (one) => duration((endMs(one) ?? clock.now()) - one.began_ms);
 const strongest = (a, b) => (b.peak?.rate ?? 0) - (a.peak?.rate ?? 0) || b.began_ms - a.began_ms;
-const peak = (one) => [one.peak?.rate != null && amount(one.peak.rate), one.peak?.kind].filter(Boolean).join(" ");
+const cause = (one) => one.cause ?? one.peak?.kind;
+const peak = (one) => [one.peak?.rate != null && `peak ${amount(one.peak.rate)}`, cause(one)].filter(Boolean).join(" ");
 const taker = ({ taken, began_ms }) => taken && `${taken.operator ?? "somebody"} after ${duration(taken.at_ms - began_ms)}`;
 
 /** The totals of incidents: a title, and facts. */
@@ -44,7 +46,7 @@ export function report(incidents, from, until, caveat) {
   const line = (one) => [
     `${words(one.verdict)} from ${utc(one.began_ms)}`,
     endMs(one) === null ? `not ended after ${lasted(one)}` : `for ${lasted(one)}`,
-    one.peak && `peak ${peak(one)}`,
+    peak(one),
     one.pause_count > 0 && count(one.pause_count, "pause"),
     one.taken ? `acknowledged by ${taker(one)}` : "not acknowledged",
   ].filter(Boolean).join(", ");
@@ -120,9 +122,10 @@ export class Night {
     const { query, incidentId } = this.#page;
     const head = (name, text) => h("th", { class: name, scope: "col" }, text);
     const row = (one) => h("tr", { class: one.id === incidentId ? "open" : null },
-      h("td", { class: "name" }, h("a", { href: `#/incidents/${encodeURIComponent(one.id)}${query()}` }, h("bdi", { dir: "ltr", translate: "no" }, idText(one.object_id)))),
+      h("td", { class: "name" }, h("a", { href: `#/incidents/${encodeURIComponent(one.id)}${query()}` }, cutId(one.object_id)),
+        h("span", { class: "brief" }, [cause(one) ?? words(one.verdict), lasted(one), one.taken && `✓ ${one.taken.operator ?? "somebody"}`].filter(Boolean).join(" · "))),
       h("td", { class: "rate" }, one.peak?.rate != null && amount(one.peak.rate)),
-      h("td", { class: "kind", translate: "no" }, one.peak?.kind),
+      h("td", { class: "kind", translate: "no", title: cause(one) }, cause(one) ?? words(one.verdict)),
       h("td", { class: "since" }, time(one.began_ms, "second")),
       h("td", { class: "lasted" }, lasted(one), endMs(one) === null && h("span", { class: "failed" }, " so far"),
         one.pause_count > 0 && h("span", { class: "quiet" }, `, ${count(one.pause_count, "pause")}`)),
@@ -132,8 +135,8 @@ export class Night {
       this.render();
     };
     return [
-      h("table", {},
-        h("thead", {}, h("tr", {}, head("name", "Object"), head("rate", "Peak"), head("kind", "Kind"), head("since", "Began"), head("lasted", "Lasted"), head("taken", "Acknowledged by"))),
+      h("table", { class: incidents.some((one) => one.peak?.rate != null) ? null : "no-rates" },
+        h("thead", {}, h("tr", {}, head("name", "Object"), head("rate", "Peak"), head("kind", "Cause"), head("since", "Began"), head("lasted", "Lasted"), head("taken", "Acknowledged by"))),
         h("tbody", {}, incidents.slice(0, this.#limit).map(row))),
       h("p", { class: "quiet" }, incidents.length > this.#limit &&
         [`The strongest ${number(this.#limit)} of ${number(incidents.length)}. `, h("button", { type: "button", onclick: showMore }, "Show more")]),

@@ -3,15 +3,20 @@
 import { Form, objectChanged, perform } from "./acts.js";
 import { orderedBy, withdrawButton } from "./agents.js";
 import { readBan } from "./bans.js";
+import { cutId } from "./cut.js";
+import { described } from "./description.js";
 import { readRelated, relatedIncidents } from "./elsewhere.js";
+import { fieldFacts } from "./fields.js";
+import { findingsSection, tiedKinds } from "./findings.js";
 import { Poll } from "./poll.js";
 import { curve } from "./row.js";
 import {
-  ago, agreeing, amount, ask, badge, clock, count, duration, fill, h, idText, isCause, looks, number, objectLink, objectPath, perSecond, shade, time, words,
+  ago, agreeing, amount, ask, badge, clock, count, duration, fill, h, idText, isCause, looks, number, objectLink, objectPath, quoted, shade, time, words,
 } from "./show.js";
 import { describeSilence, isFromPattern } from "./silences.js";
 import { Story, steps } from "./story.js";
-import { isFromSilentAgent, isHeld, isUnwatched } from "./votes.js";
+import { observedMs, reportValues } from "./values.js";
+import { isFromSilentAgent, isHeld, isUnwatched, outvoted } from "./votes.js";
 import { row } from "./watch.js";
 
 const READ_MS = 1_000;
@@ -20,6 +25,7 @@ const REPORTS_MS = 3_000;
 const RELATED_MS = 5_000;
 /** Number of agents that are shown at first, and that each click on "Show more" adds. */
 const AGENTS = 200;
+const UNKNOWN = "No agent has reported about an object with this name. An override creates it. To silence it in advance, plan maintenance under Silences.";
 /** Forms that are kept with what was typed into them, by object id. */
 const forms = new Map();
 
@@ -37,16 +43,16 @@ export function outlook(state, { agents = {}, votes = {} }, severities) {
   const isAlarm = looks(state.severity).rank < 2;
   const least = state.votes.some((vote) => vote.weight !== state.votes[0].weight) ? "At least " : "";
   return Object.keys(votes).filter((verdict) => verdict !== state.verdict).flatMap((verdict) => {
-    const effect = isAlarm && severities[verdict] === "NORMAL" ? "to end it" : `to make it ${words(verdict)}`;
+    const effect = isAlarm && severities[verdict] === "NORMAL" ? "to end it" : "to make that the verdict";
     if (agents[verdict]) {
-      return [`${least}${number(agents[verdict])} of ${count(state.votes.length, "agent")} must say ${words(verdict)} ${effect}.`];
+      return [`${least}${number(agents[verdict])} of ${count(state.votes.length, "agent")} must say ${quoted(verdict)} ${effect}.`];
     }
-    return votes[verdict] ? [`${count(votes[verdict], "more agent")} must say ${words(verdict)} ${effect}.`] : [];
+    return votes[verdict] ? [`${count(votes[verdict], "more agent")} must say ${quoted(verdict)} ${effect}.`] : [];
   });
 }
 
 /** Why a state has its verdict, as a text. */
-export function explanation(state) {
+export function explanation(state, { countsVotes } = described) {
   if (state.kept_until_ms) {
     return `The verdict is kept after an outage. The agents have ${duration(state.kept_until_ms - clock.now())} left to report again.`;
   }
@@ -57,28 +63,10 @@ export function explanation(state) {
   return {
     TIE: "The votes are tied.",
     NO_QUORUM: `${count(votes.length, "vote")}: too few for a verdict.`,
-    VOTES: agree === null ? `The votes of ${count(votes.length, "agent")} decide.` : `${agree} of ${count(votes.length, "agent")} say so.`,
+    VOTES: agree !== null && countsVotes
+      ? `${agree} of ${count(votes.length, "agent")} ${agree === 1 ? "says" : "say"} so.`
+      : votes.length ? `The scenario's rule has decided this from the ${votes.length === 1 ? "report" : "reports"} of ${count(votes.length, "agent")}.` : "No agent has a fresh report.",
   }[state.basis];
-}
-
-/** The fields that the scenario adds to a state, as terms and descriptions. */
-function ownFields({ fields }) {
-  return Object.entries(fields ?? {}).map(([name, value]) => [
-    h("dt", { class: "own" }, h("bdi", {}, name.replaceAll("_", " "))),
-    h("dd", {}, h("bdi", { translate: "no" }, String(value))),
-  ]);
-}
-
-/** The further fields of a report, short: `11,537/s http-flood`. Numbers come first, because texts can be long. */
-export function measurement(fields) {
-  const isText = ([, value]) => typeof value === "string";
-  const values = Object.entries(fields).filter(([, value]) => value != null).sort((a, b) => isText(a) - isText(b));
-  const text = ([name, value], i) => {
-    if (typeof value === "number" && name.endsWith("per_second")) return `${perSecond(Math.round(value))} `;
-    const said = typeof value === "string" ? value : `${typeof value === "number" ? number(value) : JSON.stringify(value)} ${words(name)}`;
-    return i + 1 < values.length ? `${said}, ` : said;
-  };
-  return values.map(text).join("").trim();
 }
 
 /** The events of a check, grouped by what happened: `3 of 10 needed`, then a line such as `SQL injection: 192.0.2.1, 192.0.2.7`. */
@@ -97,12 +85,12 @@ export function openChecks(checks = []) {
     const { check_id, valid_until_ms, report } = check;
     const name = h("b", {}, check_id ? h("bdi", { translate: "no" }, check_id) : "unnamed check");
     if (check.events?.length) return h("li", {}, name, eventsOf(check));
-    const { object_id, agent_id, verdict, observed_at_ms, sequence, ...measured } = report;
-    const said = measurement(measured);
+    const verdict = report?.verdict;
+    const said = reportValues(report);
     return h("li", {},
       name,
       verdict != null && `, ${words(verdict)}`,
-      said && [": ", h("bdi", { translate: "no" }, said)],
+      said && [": ", said],
       valid_until_ms != null && [", ends ", time(valid_until_ms, "minute")]);
   });
   return items.length ? h("ul", { "aria-label": "Open checks" }, items) : null;
@@ -115,8 +103,8 @@ export function runbook(text) {
 
 /** Why an object needs attention although its verdict is not an alarm. */
 const WARNINGS = {
-  silent: (alarm) => `It was ${alarm} when its agents fell silent. That may still be so.`,
-  tied: (alarm) => `It was ${alarm}, and its agents are tied now.`,
+  silent: (alarm) => `The verdict was ${alarm} when its agents fell silent. That may still be true.`,
+  tied: (alarm) => `The verdict was ${alarm}, and its agents are tied now.`,
   overruled: (alarm) => `Its agents say ${alarm}.`,
 };
 
@@ -159,6 +147,8 @@ export class ObjectView {
   /** The story of the open incident, which says who was told. */
   #story = null;
   #error = null;
+  /** Has the service said that there is no such object? */
+  #isUnknown = false;
   #isOpen = true;
   #mostAgents = AGENTS;
   #top = h("div");
@@ -199,7 +189,7 @@ export class ObjectView {
       // The address has another spelling of the id. The rest of the page knows only the stored one.
       if (state.object_id !== this.#id && this.#isOpen) return location.replace(objectLink(state.object_id, this.#page.query()));
       const isNew = state.version !== this.#state?.version;
-      if (isNew && this.#state) objectChanged(this.#id, state.version);
+      if (isNew && this.#state) objectChanged(this.#id);
       if (isNew && this.#state) this.#silences.refresh();
       const wantsReports = isNew || Date.now() - this.#reportsMs >= REPORTS_MS;
       const [reports, votes, agents, history, ban] = await Promise.all([
@@ -213,10 +203,10 @@ export class ObjectView {
       if (reports) [this.#reports, this.#reportsMs] = [reports.body, Date.now()];
       if (votes) this.#needed = { votes: votes.body, agents: agents?.body };
       if (history) [this.#history, this.#historyVersion] = [history.body.transitions, state.version];
-      this.#error = null;
+      [this.#error, this.#isUnknown] = [null, false];
     } catch (error) {
       this.#error = error.message;
-      if (error.status === 404) this.#state = null;
+      if (error.status === 404) [this.#state, this.#isUnknown] = [null, true];
     }
     clearTimeout(this.#timer);
     if (!this.#isOpen) return;
@@ -234,16 +224,18 @@ export class ObjectView {
     this.form.isRoutine = shade(state?.verdict) === "ROUTINE";
     this.form.isHeld = this.form.hasHeld = isHeld(state ?? {});
     this.form.hasIncident = Boolean(state?.incident);
+    this.form.holder = state?.acknowledgement?.operator;
+    this.form.isUnknown = this.#isUnknown;
     this.form.render();
     const close = h("a", { class: "close", href: `#/${this.#page.query()}`, "aria-label": "Close", title: "Close  Esc" }, "✕");
     const title = h("h1", { dir: "ltr", translate: "no" }, idText(this.#id));
     if (!state) {
-      fill(this.#top, [h("div", { class: "title" }, title, close), h("p", {}, this.#error ?? "Reading…")]);
+      fill(this.#top, [h("div", { class: "title" }, title, close), h("p", {}, this.#isUnknown ? UNKNOWN : this.#error ?? "Reading…")]);
       fill(this.#facts, []);
       return;
     }
     fill(this.#top, [h("div", { class: "title" }, title, close), ...this.#verdict(state)]);
-    fill(this.#facts, [relatedIncidents(this.#related.value), this.#why(state), this.#agents(state), this.#told(), this.#past()]);
+    fill(this.#facts, [relatedIncidents(this.#related.value), this.#why(state), findingsSection(state.incident), this.#agents(state), this.#told(), this.#past()]);
   }
 
   #verdict(state) {
@@ -251,7 +243,8 @@ export class ObjectView {
     const now = this.#page.alarms.present.get(this.#id);
     const { condition, alarm, kind, peak } = row(state, this.#page.watch.severities, now?.overruled);
     const ban = this.#ban;
-    const hasCause = isCause(now?.kind ?? kind);
+    const cause = tiedKinds(state.incident) ?? now?.kind ?? kind;
+    const hasCause = isCause(cause) || (Boolean(cause) && (now?.rate ?? peak) == null);
     const figure = (label, ...value) => h("div", {}, h("dt", {}, label), h("dd", {}, value));
     const routes = this.#routes.flatMap((route) => [
       route.runbook && [h("dt", { title: route.name }, "Runbook"), h("dd", {}, runbook(route.runbook))],
@@ -267,7 +260,7 @@ export class ObjectView {
       state.name && h("p", { class: "quiet", translate: "no" }, state.object_id),
       h("p", { class: "verdict" }, badge(isUnwatched(state) ? null : shade(state.verdict, state.severity), h("b", {}, words(state.verdict))),
         ` for ${ago(since)}, since `, time(since, "second"), isUnwatched(state) && ", but its agents are silent"),
-      h("p", { class: "warn" }, WARNINGS[condition]?.(words(alarm))),
+      h("p", { class: "warn" }, WARNINGS[condition]?.(quoted(alarm))),
       isHeld(state) && h("p", {}, "The alarm is held. To end it, choose Release below. After that, only new findings raise it again."),
       h("dl", { class: "figures" },
         ban?.kind && figure("Reason", h("bdi", { translate: "no" }, ban.kind)),
@@ -275,8 +268,8 @@ export class ObjectView {
         ban?.votes_until_ms && figure("A release lasts until", time(ban.votes_until_ms, "minute")),
         !hasCause && now?.rate != null && state.votes.length > 0 && figure("Now", amount(now.rate), curve(now.curve)),
         !hasCause && peak != null && figure("Peak", amount(Math.max(peak, now?.rate ?? 0))),
-        !ban && (now?.kind ?? kind) && figure(hasCause ? "Cause" : "Kind", h("bdi", { translate: "no" }, now?.kind ?? kind))),
-      h("dl", { class: "facts" }, ownFields(state), routes),
+        !ban && cause && figure(hasCause ? "Cause" : "Kind", h("bdi", { translate: "no" }, cause))),
+      h("dl", { class: "facts" }, fieldFacts(state.fields, (field) => `#/${this.#page.query({ field })}`), routes),
       h("ul", { class: "orders" },
         acknowledgement && order("acknowledgement", "✓ Acknowledged by ", acknowledgement),
         override && order("override", `Set to ${words(override.verdict)} by `, override),
@@ -302,9 +295,10 @@ export class ObjectView {
 
   #why(state) {
     const { severities = {} } = this.#page.summary ?? {};
-    const next = outlook(state, this.#needed, severities);
+    const next = described.countsVotes ? outlook(state, this.#needed, severities) : [];
+    const dissent = !described.countsVotes && outvoted(state, severities);
     return h("section", { "aria-label": "Why" }, h("h2", {}, "Why"),
-      h("p", {}, explanation(state)),
+      h("p", {}, explanation(state), dissent && ` ${dissent}.`),
       h("ul", { class: "next" }, next.map((sentence) => h("li", {}, sentence))));
   }
 
@@ -318,9 +312,8 @@ export class ObjectView {
       ...state.votes.filter((vote) => !known.has(vote.agent_id)).map((vote) => ({ ...vote, report: {} })),
     ].map(({ agent_id, weight, report, checks, muted, withdrawal }) => {
       const vote = votes.get(agent_id);
-      const { object_id, agent_id: _, verdict, observed_at_ms, sequence, ...measured } = report;
       const excluded = !vote && (withdrawal ? "withdrawn" : muted && "muted");
-      return { excluded, withdrawal, agent: agent_id, weight, counts: Boolean(vote), verdict: vote?.verdict ?? verdict, seen: vote?.observed_at_ms ?? observed_at_ms, measured, checks };
+      return { excluded, withdrawal, agent: agent_id, weight, counts: Boolean(vote), verdict: vote?.verdict ?? report?.verdict, seen: vote?.observed_at_ms ?? observedMs(report), report, checks };
     });
     const agrees = (one) => (one.verdict === state.verdict ? 0 : 1);
     all.sort((a, b) => b.counts - a.counts || agrees(a) - agrees(b) || (a.agent < b.agent ? -1 : 1));
@@ -333,16 +326,16 @@ export class ObjectView {
     const rows = all.slice(0, this.#mostAgents).map((one) => {
       const lateMs = late.find(({ agent_id }) => agent_id === one.agent)?.age_ms;
       const checks = one.excluded === "withdrawn" ? h("ul", {}, h("li", {}, orderedBy("Withdrawn", one.withdrawal))) : one.counts && openChecks(one.checks);
-      const said = measurement(one.measured);
+      const said = reportValues(one.report);
       return [h("tr", { class: one.counts ? null : "silent" },
-        h("th", { scope: "row" }, h("bdi", { title: one.agent, translate: "no" }, one.agent)),
+        h("th", { scope: "row" }, cutId(one.agent, { title: one.agent })),
         h("td", {}, one.verdict && (one.verdict in severities ? voteBadge(one, severities) : one.verdict)),
         weighs && h("td", {}, number(one.weight)),
         h("td", { class: "seen" }, one.seen && h("span", { title: time(one.seen).title },
           one.excluded || (one.counts ? `${ago(one.seen)} ago` : lateMs ? `${duration(lateMs)} late` : `silent ${ago(one.seen)}`)))),
       // An agent's own words get a line of their own, because they can be long.
       (said || checks) && h("tr", { class: one.counts ? "said" : "said silent" },
-        h("td", { colspan: weighs ? 4 : 3 }, said && h("bdi", { translate: "no" }, said), checks))].filter(Boolean);
+        h("td", { colspan: weighs ? 4 : 3 }, said, checks))].filter(Boolean);
     });
     const head = (text) => h("th", { scope: "col", class: text.toLowerCase() }, text);
     const showMore = () => {
@@ -382,7 +375,7 @@ export class ObjectView {
       const end = runs[i + 1]?.at_ms ?? clock.now();
       const { look, sign } = looks(shade(run.verdict, severities[run.verdict]));
       const lasted = duration(end - run.at_ms);
-      const part = h("span", { class: look, title: `${words(run.verdict)} for ${lasted}` }, `${sign} ${lasted}`);
+      const part = h("span", { class: look, title: `${words(run.verdict)} for ${lasted}` }, `${sign} ${lasted}, ${words(run.verdict)}`);
       // A long calm would leave no room for short attacks, so the parts grow with the logarithm.
       part.style.flexGrow = Math.log2(2 + (end - run.at_ms) / 1_000).toFixed(1);
       return part;

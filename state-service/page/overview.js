@@ -1,6 +1,8 @@
 // The objects that need no attention, each with its votes and its last days: all of them, or the hits of a search. It reads
 // one page of objects, their histories and one page of incidents, so its cost does not depend on the number of objects.
 
+import { cutId } from "./cut.js";
+import { described } from "./description.js";
 import { days, earliestMs, midnights, monitored, unarchived } from "./days.js";
 import { Poll } from "./poll.js";
 import { TYPING_MS, searchFilter } from "./search.js";
@@ -13,7 +15,7 @@ import { ballot, chipsOf, isUnwatched, outvoted, silent } from "./votes.js";
  * @typedef {{agent_id: string, verdict: string, observed_at_ms: number}} Vote
  * @typedef {Age & {object_id: string, verdict: string, basis: string, severity: ?string, override: ?object, silence: ?{expires_at_ms: number}, votes: Vote[]}} State
  * @typedef {object} Page
- * @property {{find: string}} filter
+ * @property {{find: string, field: ?string}} filter
  * @property {Record<string, number>} counts
  * @property {{severities: Record<string, ?string>}} summary
  * @property {{known: string[]}} watch
@@ -31,12 +33,12 @@ const OBJECTS_MS = 10_000;
 const ARCHIVE_MS = 3_600_000;
 const DATE = new Intl.DateTimeFormat("en-GB", { weekday: "short", day: "numeric", month: "short" });
 
-/** @param {string} find @param {number} limit */
-async function readObjects(find, limit) {
+/** @param {Record<string, string>} filter @param {number} limit */
+async function readObjects(filter, limit) {
   /** @type {{objects: State[], next?: string}} */
   const found = { objects: [] };
   do {
-    const query = { ...searchFilter(find), ...(found.next && { after: found.next }), limit: String(limit - found.objects.length) };
+    const query = { ...filter, ...(found.next && { after: found.next }), limit: String(limit - found.objects.length) };
     const { body } = await ask(`v1/objects?${new URLSearchParams(query)}&stale=1d`);
     found.objects.push(...body.objects);
     found.next = body.next;
@@ -73,18 +75,11 @@ const total = (incidents, alarmMs) => (incidents ? `${count(incidents, "incident
 /** A state has only the fresh votes. @param {Vote[]} [votes] */
 export const lastHeard = (votes = []) => (votes.length ? `last heard ${ago(Math.max(...votes.map((vote) => vote.observed_at_ms)))} ago` : "no fresh report");
 
-/** What a new installation shows in place of objects. */
-export const firstSteps = () => h("div", { class: "first-steps" }, h("h2", {}, "Waiting for the first report"),
-  h("p", {}, "Objects need no set-up. Each one appears here when an agent reports about it."),
-  h("dl", {},
-    h("dt", {}, "From a monitor's webhook"), h("dd", {}, h("code", {}, `POST ${location.pathname}v1/hooks/{tool}`)),
-    h("dt", {}, "From your own script"), h("dd", {}, h("code", {}, `POST ${location.pathname}v1/objects/{id}/reports`), ", or through Kafka")),
-  h("p", {}, h("a", { href: "#/agents" }, "Agents"), " shows which agents have reported, and why a report was rejected."));
-
 export class Overview {
   #page;
   #element;
-  #find = "";
+  /** The query by which the objects were read. */
+  #search = "";
   #limit = STEP;
   /** @type {?Poll<Awaited<ReturnType<typeof readObjects>>>} */
   #objects = null;
@@ -128,11 +123,13 @@ export class Overview {
 
   /** @param {string[]} listed the ids that the list above shows @param {boolean} hasHistory can the scenario have incidents? */
   render(listed, hasHistory) {
-    const { filter: { find }, counts, watch, openId, query, changed } = this.#page;
-    if (!this.#objects || find !== this.#find) {
+    const { filter: { find, field }, counts, watch, openId, query, changed } = this.#page;
+    const filter = searchFilter(find, field);
+    const search = String(new URLSearchParams(filter));
+    if (!this.#objects || search !== this.#search) {
       this.#objects?.stop();
-      [this.#find, this.#limit] = [find, STEP];
-      this.#objects = new Poll(() => readObjects(find, this.#limit), OBJECTS_MS, changed, find ? TYPING_MS : 0);
+      [this.#search, this.#limit] = [search, STEP];
+      this.#objects = new Poll(() => readObjects(filter, this.#limit), OBJECTS_MS, changed, find ? TYPING_MS : 0);
     }
     // The card of an object that has left the list needs its new verdict.
     if (!find && this.#listed.some((id) => !listed.includes(id))) this.#objects.refresh();
@@ -142,7 +139,7 @@ export class Overview {
     if (value !== this.#drawn[0]) this.#histories?.refresh();
     if (hasHistory) this.#histories ??= new Poll(() => readHistories(this.#objects?.value?.objects ?? [], this.#histories?.value), ARCHIVE_MS, changed);
     const pastError = this.#archive?.error || this.#histories?.error;
-    const inputs = [value, error, this.#archive?.value, this.#histories?.value, pastError, listed.join(), openId, query(), silent.agentIds.join()];
+    const inputs = [value, error, this.#archive?.value, this.#histories?.value, pastError, listed.join(), openId, query(), silent.agentIds.join(), described.agentsForAlarm];
     if (inputs.every((one, i) => one === this.#drawn[i])) return;
     this.#drawn = inputs;
 
@@ -158,14 +155,14 @@ export class Overview {
     const legend = [["normal", "no incident"], ["warning", "warning"], ["critical", "critical"], ["blank", "no data"]];
     fill(this.#element, [
       h("div", { class: "title", hidden: !states.length },
-        h("h2", {}, find ? (listed.length ? "Other matches" : "Matches") : `${listed.length ? "Other objects: votes" : "Votes"} and the last ${DAYS} days`),
+        h("h2", {}, search ? (listed.length ? "Other matches" : "Matches") : `${listed.length ? "Other objects: votes" : "Votes"} and the last ${DAYS} days`),
         hasHistory && h("p", { class: "legend" }, legend.map(([look, text]) => h("span", {}, h("i", { class: `key ${look}` }), text)))),
       h("p", { class: "failed" }, caveats.filter(Boolean).join(" ")),
       h("ul", { class: "cards" }, this.#cards(states)),
       h("p", { class: "quiet" },
         !value && !error && "Reading…",
-        value && find && !states.length && !listed.length && "No object matches.",
-        value?.next && [`The first ${number(value.objects.length)}${find ? "" : ` of ${number(all)}`} by name. `,
+        value && search && !states.length && !listed.length && "No object matches.",
+        value?.next && [`The first ${number(value.objects.length)}${search ? "" : ` of ${number(all)}`} by name. `,
           h("button", { type: "button", onclick: showMore }, "Show more")]),
     ]);
   }
@@ -200,7 +197,7 @@ export class Overview {
       const dissent = outvoted(state, summary.severities);
       return h("li", { "data-key": id, class: id === openId && "open" },
         h("p", {},
-          h("a", { href: objectLink(id, query()), title: idText(id) }, h("bdi", { dir: "ltr", translate: "no" }, idText(id))),
+          h("a", { href: objectLink(id, query()), title: idText(id) }, cutId(id)),
           isUnwatched(state) ? badge(null, "agents silent") : badge(shade(verdict, severity), words(verdict))),
         ballot(chipsOf(state.votes, summary.severities)),
         this.#archive && h("div", { class: "days" }, days(own, bounds, known, nowMs, gaps).map(bar)),

@@ -1,7 +1,10 @@
 // Draws the lines of the list: the row of an object, and the line above a group.
 
 import { attempts, perform } from "./acts.js";
-import { ago, amount, badge, clock, count, h, idText, isCause, isInMaintenance, number, objectLink, shade, svg, time, words } from "./show.js";
+import { cutId } from "./cut.js";
+import { described } from "./description.js";
+import { fieldCells, fieldPhrases } from "./fields.js";
+import { ago, amount, badge, clock, count, h, idText, isInMaintenance, number, objectLink, quoted, shade, svg, time, words } from "./show.js";
 import { sumOfCurves, trend } from "./storm.js";
 import { ballot } from "./votes.js";
 
@@ -37,7 +40,7 @@ function agents(row) {
   if (row.isHeld && !row.votes) return "expired";
   if (row.basis === "NO_QUORUM") return row.votes ? `only ${row.votes}` : "silent";
   if (row.basis === "TIE") return `tie of ${row.votes}`;
-  return row.agreeing === null ? count(row.votes, "vote") : `${row.agreeing} of ${row.votes}`;
+  return row.agreeing === null || !described.countsVotes ? count(row.votes, "vote") : `${row.agreeing} of ${row.votes}`;
 }
 
 const button = (text, about, onclick) => h("button", { type: "button", tabindex: "-1", "aria-label": `${text}: ${about}`, onclick }, text);
@@ -50,17 +53,17 @@ function taken(row) {
   const { acknowledgement, silence, override } = row;
   const parts = [];
   if (attempt) {
-    const failed = (text) => h("span", { class: "failed", title: attempt.error }, text);
-    const again = attempt.repeat ? button(`${attempt.what} again`, idText(row.id), attempt.repeat) : failed(`${attempt.what}:`);
-    parts.push(failed("✕ "), again, failed(` ${attempt.error} `));
+    // The button comes first, so that a long error cannot push it out of the cell.
+    const again = button("Try again", `${attempt.what}, ${idText(row.id)}`, attempt.repeat);
+    parts.push(again, h("span", { class: "failed", title: attempt.error }, ` ✕ ${attempt.what}: ${attempt.error} `));
   }
   if (acknowledgement) {
     const { operator, note } = acknowledgement;
     const name = h("b", {}, h("bdi", { translate: "no" }, operator ?? "somebody"));
     parts.push(h("span", { title: note }, "✓ ", name, note && [": ", h("bdi", {}, note)]));
-  } else if (!attempt?.repeat && severity(row) === "ROUTINE") {
+  } else if (!attempt && severity(row) === "ROUTINE") {
     parts.push(button("Release", idText(row.id), () => perform([row.id], "release")));
-  } else if (!attempt?.repeat && mayBeTaken(row)) {
+  } else if (!attempt && mayBeTaken(row)) {
     parts.push(button("Acknowledge", idText(row.id), () => perform([row.id], "acknowledge")));
   }
   const tag = ({ note }, ...text) => h("span", { class: "tag", title: note }, ...text);
@@ -70,21 +73,22 @@ function taken(row) {
   return parts;
 }
 
-export function objectRow(row, { isSelected, isOpen, query }) {
+export function objectRow(row, { isSelected, isOpen, query, columns }) {
   const id = idText(row.id);
-  const name = h(
-    "a", { href: objectLink(row.id, query), title: id, "aria-current": isOpen && "true" }, h("bdi", { dir: "ltr", translate: "no" }, id),
-  );
+  const name = h("a", { href: objectLink(row.id, query), title: id, "aria-current": isOpen && "true" }, cutId(row.id));
   const classes = [
     isOpen && "open",
     row.isOver && "over",
     !row.isOver && !row.silence && severity(row) !== "NORMAL" && clock.now() - row.since < NEW_MS && "new",
     (row.acknowledgement || row.silence || severity(row) === "NORMAL") && "known",
   ];
-  const said = row.isOver ? `no longer ${words(row.verdict)}` : words(row.verdict);
+  const said = row.isOver ? `no longer ${quoted(row.verdict)}` : words(row.verdict);
   // Only a row with a routine verdict has `until`.
   const end = row.until === null ? "no end" : row.until && ["until ", time(row.until, "minute")];
-  const facts = isCause(row.kind) ? [row.kind, end ?? ago(row.since)] : [rate(row), end ?? ago(row.since), row.kind ?? agents(row)];
+  const age = end ?? ago(row.since);
+  const what = row.kind ?? (row.condition === "alarm" ? said : agents(row));
+  const fields = fieldPhrases(columns, row.fields);
+  const facts = !columns.hasRates ? [what, ...fields, age] : row.kind ? [rate(row), age, what] : [what, rate(row), ...fields, age];
   const brief = facts.filter(Boolean).map((part, i) => [i > 0 && " · ", part]);
   return h(
     "tr", { "data-id": row.id, class: classes.filter(Boolean).join(" ") || null },
@@ -95,13 +99,14 @@ export function objectRow(row, { isSelected, isOpen, query }) {
     h("td", { class: "rate" }, rate(row)),
     h("td", { class: "curve" }, curve(row.curve)),
     h("td", { class: "kind", translate: "no", title: row.kind }, row.kind),
+    fieldCells(columns, row.fields),
     h("td", { class: "since" }, row.isOver ? "over" : end ?? [h("b", {}, ago(row.since)), " ", time(row.since)]),
     h("td", { class: "agents" }, h("div", {}, h("span", { class: "share" }, agents(row)), ballot(row.chips))),
     h("td", { class: "taken" }, row.isOver ? null : taken(row)),
   );
 }
 
-export function groupRow(group, { selected, toggle }) {
+export function groupRow(group, { selected, toggle, columns }) {
   const { id, members, objects, taken, since, more, isOpen } = group;
   const name = idText(group.name);
   const picked = members.filter((row) => selected.has(row.id)).length;
@@ -124,6 +129,7 @@ export function groupRow(group, { selected, toggle }) {
     h("td", { class: "rate" }, all),
     h("td", { class: "curve" }, curve(sumOfCurves(members))),
     h("td", { class: "kind" }),
+    fieldCells(columns, null),
     h("td", { class: "since" }, h("b", {}, ago(since)), " ", time(since)),
     h("td", { class: "agents" }),
     h("td", { class: "taken" },

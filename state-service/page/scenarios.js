@@ -1,7 +1,7 @@
 // The other scenarios of the installation, each a service of its own behind the same proxy. A browser has only six
 // connections to a host, so they are polled one after another, and not watched.
 
-import { readAgents } from "./agents.js";
+import { readAgents, stillLate } from "./agents.js";
 import { readAll } from "./alarms.js";
 import { isWorse } from "./bell.js";
 import { readNotices } from "./cluster.js";
@@ -60,7 +60,7 @@ async function readFacts(url) {
   ].filter((one) => one.condition);
   const unread = body.partial ? "some objects cannot be read" : troubled.error;
   const alarmCount = verdicts.reduce((sum, verdict) => sum + counts[verdict], 0);
-  return { ...summary, ...agents, counts, rows, alarmCount, cluster, unread, notices: await readNotices(url) };
+  return { ...summary, ...agents, late: stillLate(summary.late, agents), counts, rows, alarmCount, cluster, unread, notices: await readNotices(url) };
 }
 
 /** The alarms that have begun or become more serious between two reads. @param {Facts} before @param {Facts} now */

@@ -97,7 +97,6 @@ const NUMBER = new Intl.NumberFormat("en");
 const SMALL = new Intl.NumberFormat("en", { maximumSignificantDigits: 5 });
 
 export const number = (value) => NUMBER.format(value);
-export const perSecond = (rate) => `${number(rate)}/s`;
 /** The unit of the scenario's measurements. Only rates can be added up, and latencies cannot. */
 export const unit = { text: "/s", isRate: () => unit.text === "/s" };
 /** Is this kind of trouble the cause of a failed probe? Its latency is then not worth showing. @param {?string} [kind] */
@@ -122,6 +121,8 @@ export function agreeing({ votes, verdict, basis }) {
 
 /** A verdict or another name from the API in words: `UNDER_ATTACK` is "under attack". */
 export const words = (name) => String(name).replaceAll("_", " ").toLowerCase();
+/** A verdict within a sentence. It can be any part of speech, as in “down” or “fails”. */
+export const quoted = (verdict) => `“${words(verdict)}”`;
 
 /** A date is valid only within this range. @param {number} ms */
 const dateOf = (ms) => new Date(Math.max(-8.64e15, Math.min(ms, 8.64e15)));
@@ -184,8 +185,7 @@ export function badge(severity, ...text) {
 }
 
 /** A button that copies a text. `text` returns it, or a promise of it. */
-export function copyButton(text) {
-  const label = "Copy as text";
+export function copyButton(text, label = "Copy as text") {
   const onclick = async () => {
     button.textContent = await copy(text).then(() => "✓ Copied", (error) => `✕ Not copied: ${plain(error.message)}`);
     setTimeout(() => (button.textContent = label), 3_000);

@@ -1,10 +1,10 @@
 // The silences and overrides of all scenarios: their list, and their numbers for the headline.
 
-import { mayOperate, openEnd } from "./acts.js";
+import { endIn, mayOperate } from "./acts.js";
 import { orderedBy } from "./agents.js";
 import { commandEach, planMaintenance } from "./maintenance.js";
 import { Poll } from "./poll.js";
-import { ask, clock, count, duration, fill, h, idText, objectLink, objectPath, time, words } from "./show.js";
+import { ask, clock, count, duration, fill, h, idText, objectLink, time, words } from "./show.js";
 
 /**
  * @import {Order} from "./agents.js"
@@ -126,13 +126,9 @@ function patternItem(silence, all, unread) {
 function objectItem({ object_id: id, scenario, silence, override }) {
   const what = override ? "override" : "silence";
   const order = /** @type {Order} */ (override ?? silence);
-  const path = `${objectPath(id)}/${what}`;
-  const undo = () => commandEach([scenario], override ? objectPath(id) : path, {
-    verdict: override?.verdict, note: order.note, expires_in: order.expires_at_ms ? `${Math.max(1, Math.ceil((order.expires_at_ms - clock.now()) / 1_000))}s` : openEnd(order),
-  }, `The ${what} is set`);
   return h("li", { "data-key": `${scenario.name} ${id}` },
     h("div", { class: "title" }, h("p", { class: "covered" }, nameLink(id, scenario.url + objectLink(id))),
-      button("End", `the ${what} of ${id}`, () => commandEach([scenario], path, null, `The ${what} has ended`, undo))),
+      button("End", `the ${what} of ${id}`, () => endIn(scenario.url, id, what))),
     h("p", {}, orderedBy(override ? `Set to ${words(override.verdict)}` : "Silenced", order)),
     h("p", { class: "quiet" }, order.expires_at_ms ? `Ends in ${duration(order.expires_at_ms - clock.now())}` : override?.ends_with_incident ? "Ends when the agents recover" : "No end", scenario.name && ` · ${scenario.name}`));
 }

@@ -1,6 +1,6 @@
 // Decides what the icon, the title and the headline say. This module is pure, and nothing else decides that all is calm.
 
-import { clock, count, duration, idText, isInMaintenance, looks, number, timeText, words } from "./show.js";
+import { clock, count, duration, idText, isInMaintenance, looks, number, quoted, timeText, words } from "./show.js";
 
 const ICONS = { critical: "alarm", warning: "warning", unknown: "warning", routine: "calm", normal: "calm", lost: "lost" };
 const MOST_NAMED = 3;
@@ -22,13 +22,14 @@ const PROBLEMS = new Map([
 ]);
 
 const are = (n) => `${count(n, "object")} ${n === 1 ? "is" : "are"}`;
-const were = (n) => `${count(n, "object")} ${n === 1 ? "was" : "were"}`;
+/** A verdict is a label, because it need not be an adjective: "2 objects: fails". */
+const labelled = (n, verdict) => `${count(n, "object")}: ${words(verdict)}`;
 const their = (n) => (n === 1 ? "its" : "their");
 
 /** The number of objects with each verdict, in words. */
 export function census(counts) {
   const said = Object.entries(counts).filter(([, n]) => n);
-  return said.map(([verdict, n]) => `${are(n)} ${words(verdict)}`).join(", ");
+  return said.map(([verdict, n]) => labelled(n, verdict)).join("; ");
 }
 
 /** Names the alarms in `unrouted` of GET /v1/notices. */
@@ -58,7 +59,7 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
   const rank = (verdict) => looks(severities[verdict]).rank;
   for (const verdict of Object.keys(counts).filter((one) => counts[one] && rank(one) < 2).sort((a, b) => rank(a) - rank(b))) {
     const n = counts[verdict] - silenced.filter((row) => row.verdict === verdict).length;
-    if (n > 0) add("alarm", looks(severities[verdict]).look, `(${n}) ${words(verdict)}`, `${are(n)} ${words(verdict)}`, { objects: n });
+    if (n > 0) add("alarm", looks(severities[verdict]).look, `(${n}) ${words(verdict)}`, labelled(n, verdict), { objects: n, verdict });
   }
   const hidden = (condition, look, title, text) => {
     const some = rows.filter((row) => row.condition === condition && !isInMaintenance(row));
@@ -66,8 +67,8 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
     const [n, alarm] = [some.length, words(some[0].alarm)];
     add(condition, look, `(${n}) ${title(alarm, some[0])}`, text(n, alarm, some[0]), { objects: n });
   };
-  hidden("silent", "critical", (alarm) => `${alarm}, agents silent`, (n, alarm) => `${were(n)} ${alarm} when ${their(n)} agents fell silent`);
-  hidden("tied", "critical", (alarm) => `${alarm}, agents tied`, (n, alarm) => `${were(n)} ${alarm}, and ${their(n)} agents are tied now`);
+  hidden("silent", "critical", (alarm) => `${alarm}, agents silent`, (n, alarm) => `${labelled(n, alarm)}, and ${their(n)} agents fell silent`);
+  hidden("tied", "critical", (alarm) => `${alarm}, agents tied`, (n, alarm) => `${labelled(n, alarm)}, and ${their(n)} agents are tied now`);
   const work = plannedWork && plannedWork.from_ms <= clock.now() && clock.now() < plannedWork.until_ms ? plannedWork : null;
   if (work) {
     const text = `No alarm is sent until ${timeText(work.until_ms, "minute")}`;
@@ -75,7 +76,7 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
     add("planned", "warning", text, text, { detail, link: "/silences" });
   }
   hidden("overruled", "warning", (_, row) => `set to ${words(row.verdict)} against the agents`,
-    (n, alarm, row) => `${are(n)} set to ${words(row.verdict)}, but ${their(n)} agents say ${alarm}`);
+    (n, alarm, row) => `${are(n)} set to ${quoted(row.verdict)}, but ${their(n)} agents say ${quoted(alarm)}`);
 
   const all = Object.values(counts).reduce((sum, n) => sum + n, 0);
   const unknown = Object.keys(counts).reduce((sum, verdict) => sum + (severities[verdict] ? 0 : counts[verdict]), 0);
@@ -148,7 +149,7 @@ function reasons({ counts, severities, routine = [], rows, late = [], behindMs, 
   named("agents muted", "unknown", agents.filter((agent) => agent.mute), "is muted", "are muted");
   if (silenced.length) {
     const [n, alarms] = [silenced.length, new Set(silenced.map((row) => words(row.alarm)))];
-    add("maintenance", "routine", `${number(n)} in maintenance`, `${are(n)} in maintenance`, { detail: `Silenced while ${[...alarms].join(" or ")}` });
+    add("maintenance", "routine", `${number(n)} in maintenance`, `${are(n)} in maintenance`, { detail: `Silenced: ${[...alarms].join(", ")}` });
   }
   return found;
 }
@@ -159,7 +160,7 @@ function reasonsOfOther({ name, url, facts, error }) {
   const all = facts ? reasons(facts).filter((one) => one.name !== "nobody" || !isUnused(facts)) : [];
   const found = all.filter((one) => !error || one.objects).map((one) => ({
     ...one, url, rows: facts.rows, common: !one.objects && one.name !== "maintenance" && one.title,
-    title: `${one.title} in ${name}`, text: `${name}${error ? ", last known" : ""}: ${one.text}`,
+    title: `${one.title} in ${name}`, text: `${name}${error ? ", last known" : ""} · ${one.text}`,
   }));
   const text = `${name} cannot be read`;
   return error ? [...found, { name: "scenario", look: "warning", title: text, text, detail: `Its alarms would not be seen: ${error}.`, url }] : found;
@@ -207,7 +208,7 @@ export function status(facts) {
     look,
     icon: ICONS[look],
     title: isLost ? `Not live: ${worst.title}` : worst.title,
-    headline: isLost && all.length ? `Last known: ${worst.text}` : worst.text,
+    headline: isLost && all.length ? `Last known · ${worst.text}` : worst.text,
     reasons: all,
     unused: (facts.others ?? []).filter((other) => other.facts && isUnused(other.facts)).map((other) => other.name),
   };

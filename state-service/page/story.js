@@ -1,5 +1,7 @@
 // The story of one incident: what happened, who was told, and who took it.
 
+import { fieldFacts } from "./fields.js";
+import { causeOf, describeAction, describeFinding } from "./findings.js";
 import { endMs } from "./incidents.js";
 import { amount, api, ask, badge, clock, copyButton, duration, fill, h, idText, objectLink, time, words } from "./show.js";
 
@@ -15,11 +17,13 @@ const STEPS = {
   PEAK: ({ rate, kind }) => ["peak: ", [rate != null && amount(rate), kind].filter(Boolean).join(" ")],
   PAUSED: ({ at_ms, until_ms }) => `a pause of ${duration(until_ms - at_ms)}`,
   AGENTS_SILENT: ({ at_ms, until_ms }) => (until_ms ? `the agents were silent for ${duration(until_ms - at_ms)}` : "the agents fell silent"),
-  TAKEN: ({ operator }) => [name(operator), " acknowledged it"],
+  FINDING: describeFinding,
+  TAKEN: (step) => describeAction({ ...step, action: "ACKNOWLEDGE" }),
+  ACTION: describeAction,
   TOLD: ({ recipient, news }) => [name(recipient), ` was notified: ${news}`],
   ENDED: () => "the alarm ended",
   OVER: () => "the incident was over",
-  RELEASED: ({ operator }) => [name(operator), " released the alarm"],
+  RELEASED: (step) => describeAction({ ...step, action: "RELEASE" }),
   DELETED: ({ operator }) => [name(operator), " deleted the object"],
 };
 
@@ -87,12 +91,15 @@ export class IncidentView {
     const close = h("a", { class: "close", href: `#/night${query}`, "aria-label": "Close", title: "Close  Esc" }, "✕");
     const problem = h("p", { class: "failed" }, error);
     if (!incident) return fill(this.#top, [h("div", { class: "title" }, h("h1", {}, "Incident"), close), error ? problem : h("p", {}, "Reading…")]);
-    const { object_id, verdict, severity, began_ms, taken, agents, story } = incident;
+    const { object_id, verdict, severity, began_ms, taken, agents, story, details } = incident;
+    const cause = causeOf(incident);
     const end = endMs(incident);
     fill(this.#top, [
       h("div", { class: "title" }, h("h1", { dir: "ltr", translate: "no" }, h("a", { href: objectLink(object_id) }, idText(object_id))), close),
       h("p", { class: "verdict" }, badge(severity, h("b", {}, words(verdict))), ` for ${duration((end ?? clock.now()) - began_ms)}`, end === null ? " so far" : ", ended"),
       h("dl", { class: "facts" },
+        cause && [h("dt", {}, "Cause"), h("dd", {}, h("bdi", { translate: "no" }, cause))],
+        fieldFacts(details?.fields),
         agents.length > 0 && [h("dt", {}, "Reported by"), h("dd", { translate: "no" }, agents.join(", "))],
         h("dt", {}, "Acknowledged by"), h("dd", {}, taken ? [name(taken.operator), taken.note && [": ", h("bdi", {}, taken.note)]] : "nobody")),
       problem,

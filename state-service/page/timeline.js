@@ -1,5 +1,6 @@
 // The picture of incidents: time from left to right, one line for each object, and below the sum of the rates.
 
+import { cutId } from "./cut.js";
 import { endMs, firstMs } from "./incidents.js";
 import { amount, clock, count, duration, fill, h, idText, svg, time, unit } from "./show.js";
 
@@ -158,13 +159,13 @@ export class Timeline {
     const lane = Math.min(TALLEST, height / Math.max(1, lanes.length));
     const used = lane * lanes.length;
     const sum = unit.isRate() ? chart(drawn, sums, from, until) : { top: 0 };
-    const marks = ticks(from, until, this.element.clientWidth > 700 ? 8 : 4);
+    const marks = ticks(from, until, this.element.clientWidth > 700 ? 8 : this.element.clientWidth > 480 ? 4 : 3);
     const precision = marks[1] - marks[0] < 60_000 ? "second" : "minute";
     const left = (at) => `left: ${x(at) / 10}%`;
     // Thin lines touch each other, so that a storm is one shape.
     const stroke = (look) => (look === "taken" ? Math.max(3, Math.min(8, lane * 0.6)) : lane > 8 ? 0.45 : lane > 1.8 ? 0.65 : 1);
     const names = lane >= NAMED && lanes.length
-      ? lanes.map(({ id }) => h("bdi", { dir: "ltr", translate: "no", style: `line-height: ${lane}px` }, idText(id)))
+      ? lanes.map(({ id }) => cutId(id, { style: `line-height: ${lane}px` }))
       : lanes.length > 0 && h("span", {}, count(lanes.length, "object"));
     // The chart of the sums gets the room that few lanes leave.
     const room = lanes.length ? Math.max(used, TALLEST) : isFixed ? height : 3 * TALLEST;

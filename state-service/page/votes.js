@@ -1,6 +1,7 @@
 // Shows the votes about an object at a glance: one chip for each agent, in the colour and shape of its vote.
 
-import { count, h, idText, looks, number, shade, words } from "./show.js";
+import { described } from "./description.js";
+import { count, h, idText, looks, number, quoted, shade, words } from "./show.js";
 
 /**
  * @typedef {{agent_id: string, verdict: string}} Vote
@@ -57,13 +58,17 @@ function drawChip({ label, verdict, severity, isSilent = isFromSilentAgent({ age
 export const ballot = (chips) => h("span", { class: "ballot" }, chips.map(drawChip));
 
 /**
- * Says why an object is normal although some agents report trouble; empty if none does.
+ * Says that an object is normal although some agents report trouble; empty if none does. The number of votes is given as the
+ * reason only if the rule counts them.
  * @param {{basis: string, verdict: string, votes: Vote[], kept_until_ms?: ?number}} state @param {Severities} severities
+ * @param {{countsVotes: boolean, agentsForAlarm: ?number}} [rule]
  */
-export function outvoted({ basis, verdict, votes, kept_until_ms }, severities) {
+export function outvoted({ basis, verdict, votes, kept_until_ms }, severities, { countsVotes, agentsForAlarm } = described) {
   const isNormalByVote = basis === "VOTES" && severities[verdict] === "NORMAL" && !kept_until_ms;
   const trouble = votes.filter((vote) => looks(severities[vote.verdict]).rank < 2);
   if (!isNormalByVote || !trouble.length) return "";
-  const said = tally(trouble).map(([alarm]) => words(alarm)).join(" or ");
-  return `No alarm: only ${number(trouble.length)} of ${number(votes.length)} ${trouble.length === 1 ? "says" : "say"} ${said}`;
+  const said = `${trouble.length === 1 ? "says" : "say"} ${tally(trouble).map(([alarm]) => quoted(alarm)).join(" or ")}`;
+  if (countsVotes && trouble.length < votes.length) return `No alarm: only ${number(trouble.length)} of ${number(votes.length)} ${said}`;
+  const agents = `${count(trouble.length, "agent")} ${said}`;
+  return countsVotes && agentsForAlarm && trouble.length < agentsForAlarm ? `${agents}, but an alarm needs ${number(agentsForAlarm)}` : `No alarm, although ${agents}`;
 }

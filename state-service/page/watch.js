@@ -1,5 +1,6 @@
 // Follows GET /v1/watch: holds a row for each object with a watched verdict, and knows whether the page is live.
 
+import { causeOf } from "./findings.js";
 import { agreeing, api, clock, looks, parse } from "./show.js";
 import { chipsOf, isHeld } from "./votes.js";
 
@@ -56,7 +57,8 @@ export function row(state, severities, overruled) {
     basis: state.basis,
     version: state.version,
     since: (condition && incident?.began_ms) || (state.verdict_since_ms ?? state.since_ms),
-    kind: incident?.peak?.kind ?? evidence?.kind,
+    kind: causeOf(incident) ?? evidence?.kind,
+    fields: state.fields,
     peak: incident?.peak?.rate ?? evidence?.peak_rate,
     dissenting: state.votes.filter((vote) => vote.verdict === alarm).length,
     agreeing: agreeing(state),

@@ -34,7 +34,7 @@ macro_rules! entry {
 }
 
 /// Each file of the page: its path, content type and content.
-const FILES: [(&str, &str, &str); 37] = [
+const FILES: [(&str, &str, &str); 43] = [
     ("/", HTML, include_str!("../../page/index.html")),
     entry!("page.css", CSS),
     entry!("acts.js", JAVASCRIPT),
@@ -44,8 +44,12 @@ const FILES: [(&str, &str, &str); 37] = [
     entry!("bell.js", JAVASCRIPT),
     entry!("cluster.js", JAVASCRIPT),
     entry!("coverage.js", JAVASCRIPT),
+    entry!("cut.js", JAVASCRIPT),
     entry!("days.js", JAVASCRIPT),
+    entry!("description.js", JAVASCRIPT),
     entry!("elsewhere.js", JAVASCRIPT),
+    entry!("fields.js", JAVASCRIPT),
+    entry!("findings.js", JAVASCRIPT),
     entry!("headline.js", JAVASCRIPT),
     entry!("help.js", JAVASCRIPT),
     entry!("incidents.js", JAVASCRIPT),
@@ -66,8 +70,10 @@ const FILES: [(&str, &str, &str); 37] = [
     entry!("storm.js", JAVASCRIPT),
     entry!("story.js", JAVASCRIPT),
     entry!("timeline.js", JAVASCRIPT),
+    entry!("values.js", JAVASCRIPT),
     entry!("votes.js", JAVASCRIPT),
     entry!("watch.js", JAVASCRIPT),
+    entry!("welcome.js", JAVASCRIPT),
     entry!("alarm.svg", SVG),
     entry!("calm.svg", SVG),
     entry!("lost.svg", SVG),
@@ -236,6 +242,6 @@ mod tests {
             assert_eq!(unpacked.unwrap(), content);
             bytes += body.len();
         }
-        assert!(bytes < 102 * 1024, "{bytes} bytes");
+        assert!(bytes < 115 * 1024, "{bytes} bytes");
     }
 }

@@ -3,7 +3,7 @@ import test from "node:test";
 
 import { answers, pass } from "./browser.js";
 import { operator } from "../../page/acts.js";
-import { AgentsView, withdrawButton } from "../../page/agents.js";
+import { AgentsView, withdrawButton, stillLate } from "../../page/agents.js";
 import { status } from "../../page/status.js";
 
 const agent = (agent_id, more) => ({
@@ -56,4 +56,11 @@ test("the headline names expected agents with a problem, and muted ones", () => 
     [[silent("a"), silent("b")], "Agents a, b are silent"],
     [[..."abcde"].map(silent), "Agents a, b, c and 2 more are silent"],
   ]) assert.equal(status({ ...calm, agents }).headline, headline);
+});
+
+test("late reports are a problem only while the service says that reports are lost", () => {
+  const late = [{ agent_id: "berlin" }];
+  for (const [problems, agentsError, expected] of [[[{ reason: "reports_lost" }], "", late], [[], "", []], [[], "no response", late]]) {
+    assert.deepEqual(stillLate(late, { problems, agentsError }), expected);
+  }
 });

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import test from "node:test";
 
 import { answers, pass } from "./browser.js";
-import { explanation, measurement, openChecks, outlook, runbook } from "../../page/object.js";
+import { explanation, openChecks, outlook, runbook } from "../../page/object.js";
 import { clock } from "../../page/show.js";
 import { Story, steps } from "../../page/story.js";
 import { isHeld } from "../../page/votes.js";
@@ -10,14 +10,9 @@ import { isHeld } from "../../page/votes.js";
 test("the outlook counts the present agents, or else further ones", () => {
   const votes = Array.from({ length: 7 }, (_, n) => ({ verdict: n ? "UNDER_ATTACK" : "CLEAR", weight: 1 }));
   const said = (needed) => outlook({ verdict: "UNDER_ATTACK", severity: "CRITICAL", votes }, needed, { CLEAR: "NORMAL" });
-  assert.deepEqual(said({ votes: { CLEAR: 6, UNDER_ATTACK: 0 }, agents: { CLEAR: 4 } }), ["4 of 7 agents must say clear to end it."]);
-  assert.deepEqual(said({ votes: { CLEAR: 6 } }), ["6 more agents must say clear to end it."]);
+  assert.deepEqual(said({ votes: { CLEAR: 6, UNDER_ATTACK: 0 }, agents: { CLEAR: 4 } }), ["4 of 7 agents must say “clear” to end it."]);
+  assert.deepEqual(said({ votes: { CLEAR: 6 } }), ["6 more agents must say “clear” to end it."]);
   assert.deepEqual(said({ votes: { CLEAR: null }, agents: { CLEAR: null } }), []);
-});
-
-test("a measurement is short", () => {
-  assert.equal(measurement({ attack_kind: "http-flood", requests_per_second: 11_537.2, detail: null }), "11,537/s http-flood");
-  assert.equal(measurement({ lost_packets: 3, port: "eth0" }), "3 lost packets, eth0");
 });
 
 test("an agent's open checks are shown with their words and their end", () => {
@@ -28,7 +23,7 @@ test("an agent's open checks are shown with their words and their end", () => {
     { check_id: null, open: true, valid_until_ms: null, report: { ...report, detail: null } },
   ];
   const [probe, unnamed, ...others] = openChecks(checks).childNodes.map((item) => item.textContent);
-  assert.match(probe, /^probe, down: <b>no answer<\/b>, ends .*\d\d:\d\d$/);
+  assert.match(probe, /^probe, down: detail <b>no answer<\/b>, ends .*\d\d:\d\d$/);
   assert.deepEqual([unnamed, others], ["unnamed check, down", []]);
   for (const none of [undefined, checks.slice(0, 1)]) assert.equal(openChecks(none), null);
 });
@@ -61,7 +56,8 @@ test("a kept verdict is not shown as the result of the votes", () => {
 test("the explanation says the count once, in the scenario's words if it has some", () => {
   const state = { verdict: "DOWN", basis: "VOTES", votes: [{ verdict: "DOWN" }, { verdict: "DOWN" }] };
   const why = "2 votes for DOWN, 2 needed";
-  assert.equal(explanation(state), "2 of 2 agents say so.");
+  assert.equal(explanation(state, { countsVotes: true }), "2 of 2 agents say so.");
+  assert.equal(explanation(state, { countsVotes: false }), "The scenario's rule has decided this from the reports of 2 agents.");
   assert.equal(explanation({ ...state, why }), `${why}.`);
   assert.equal(explanation({ ...state, why, basis: "OVERRIDE" }), `An operator decides, not the votes: ${why}.`);
 });

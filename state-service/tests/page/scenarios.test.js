@@ -16,13 +16,13 @@ test("the headline has the worst reason of all scenarios, and is not calm while 
     [{ others: [other("b")] }, "Reading…", 0],
     [{ othersError: "starting" }, "The list of scenarios cannot be read", 1],
     [{ agentsError: "starting" }, "The list of agents cannot be read", 1],
-    [{ others: [other("b", { agentsError: "starting" })] }, "b: The list of agents cannot be read", 1],
+    [{ others: [other("b", { agentsError: "starting" })] }, "b · The list of agents cannot be read", 1],
     [{ ...ALONE, others: [other("b", {}, "no answer")] }, "b cannot be read", 2],
     [{ ...ALONE, others: [other("b", ALONE), other("c", ALONE)] }, "No standby", 1],
-    [{ ...ALONE, others: [other("b", { counts: { SLOW: 2 } })] }, "b: 2 objects are slow", 2],
-    [{ counts: { SLOW: 1 }, others: [other("b", { counts: { DOWN: 2 } })] }, "b: 2 objects are down", 2],
-    [{ counts: { DOWN: 2 }, others: [other("b", { counts: { DOWN: 2 } })] }, "2 objects are down", 2],
-    [{ others: [other("b", { counts: { DOWN: 2 } }, "no answer")] }, "b, last known: 2 objects are down", 2],
+    [{ ...ALONE, others: [other("b", { counts: { SLOW: 2 } })] }, "b · 2 objects: slow", 2],
+    [{ counts: { SLOW: 1 }, others: [other("b", { counts: { DOWN: 2 } })] }, "b · 2 objects: down", 2],
+    [{ counts: { DOWN: 2 }, others: [other("b", { counts: { DOWN: 2 } })] }, "2 objects: down", 2],
+    [{ others: [other("b", { counts: { DOWN: 2 } }, "no answer")] }, "b, last known · 2 objects: down", 2],
   ]) {
     const now = status({ ...CALM, ...facts });
     assert.deepEqual([now.headline, now.reasons.length], [headline, reasons]);
@@ -33,8 +33,8 @@ test("another scenario without objects is named, but leaves the page calm", () =
   for (const [facts, headline, unused] of [
     [{ counts: { UP: 0 } }, "All is calm", ["b"]],
     [{ counts: { UP: 0 }, routine: ["BANNED"] }, "All is calm", []],
-    [{ counts: { UP: 0 }, agents: [{ agent_id: "oslo", silent: true }] }, "b: Agent oslo is silent", ["b"]],
-    [{ counts: { UNDETERMINED: 3 } }, "b: Nobody reports", []],
+    [{ counts: { UP: 0 }, agents: [{ agent_id: "oslo", silent: true }] }, "b · Agent oslo is silent", ["b"]],
+    [{ counts: { UNDETERMINED: 3 } }, "b · Nobody reports", []],
   ]) {
     const now = status({ ...CALM, others: [other("b", facts)] });
     assert.deepEqual([now.headline, now.unused], [headline, unused]);

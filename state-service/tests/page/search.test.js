@@ -7,6 +7,7 @@ test("stars and networks are patterns, and all else is a part of a name", () => 
   for (const text of ["*.acme.example", "shop*", "192.0.2.0/24", "2001:DB8::/32"]) assert.deepEqual(searchFilter(text), { match: text });
   for (const text of ["acme", "192.0.2.", "shop.example/24", "db:80/1", "/health"]) assert.deepEqual(searchFilter(text), { search: text });
   assert.deepEqual(searchFilter(""), {});
+  assert.deepEqual(searchFilter("", "team:shop"), { field: "team:shop" });
 });
 
 test("the host of an id has no scheme, port or path", () => {

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import test from "node:test";
 
 import { answers } from "./browser.js";
-import { countCovered } from "../../page/coverage.js";
+import { countCovered, totalCovered } from "../../page/coverage.js";
 import { movedEnd, silenceRequest, writeEach } from "../../page/maintenance.js";
 import { SilencesView, isFromPattern, mentions, merge } from "../../page/silences.js";
 
@@ -74,4 +74,12 @@ test("the form counts the objects of a pattern in all scenarios", async () => {
     answers.set("GET /v1/objects", a).set("GET /b/v1/objects", b);
     assert.equal((await countCovered("*", [A, B])).text, expected);
   }
+});
+
+test("an object that several patterns cover counts once", () => {
+  const line = (ids, isComplete = true) => ({ ids: [...ids], isComplete });
+  for (const [lines, expected] of [
+    [[line("xy"), line("yz")], "3 objects"], [[line("")], "0 objects"], [[line("xy", false), line("y")], "at least 2 objects"],
+    [[line("x"), {}], "at least 1 object"], [[{}], ""], [[], ""],
+  ]) assert.equal(totalCovered(lines), expected);
 });

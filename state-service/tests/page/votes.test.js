@@ -21,10 +21,19 @@ test("the equal votes of many agents share a chip, and the number of chips is bo
 
 test("an object is said to outvote an agent only if the votes have made it normal", () => {
   const state = { basis: "VOTES", verdict: "CLEAR", votes: votes("CLEAR", "CLEAR", "UNDER_ATTACK") };
-  assert.equal(outvoted(state, SEVERITIES), "No alarm: only 1 of 3 says under attack");
+  assert.equal(outvoted(state, SEVERITIES, { countsVotes: true }), "No alarm: only 1 of 3 says “under attack”");
   for (const change of [{ basis: "OVERRIDE" }, { verdict: "UNDER_ATTACK" }, { kept_until_ms: 1 }, { votes: votes("CLEAR") }]) {
     assert.equal(outvoted({ ...state, ...change }, SEVERITIES), "");
   }
+});
+
+test("the number of votes is given as the reason only if it is one", () => {
+  for (const [verdicts, countsVotes, expected] of [
+    [["UNDER_ATTACK", "UNDER_ATTACK"], false, "No alarm, although 2 agents say “under attack”"],
+    [["UNDER_ATTACK", "CLEAR"], false, "No alarm, although 1 agent says “under attack”"],
+    [["UNDER_ATTACK"], true, "1 agent says “under attack”, but an alarm needs 2"],
+    [["UNDER_ATTACK", "UNDER_ATTACK"], true, "No alarm, although 2 agents say “under attack”"],
+  ]) assert.equal(outvoted({ basis: "VOTES", verdict: "CLEAR", votes: votes(...verdicts) }, SEVERITIES, { countsVotes, agentsForAlarm: 2 }), expected);
 });
 
 test("the normal votes of silent agents do not look healthy", (context) => {

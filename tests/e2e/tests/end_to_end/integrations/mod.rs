@@ -3,4 +3,4 @@
 mod bans;
 mod monitors;
 mod recipes;
-mod sensors;
+pub(crate) mod sensors;

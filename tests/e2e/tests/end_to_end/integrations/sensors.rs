@@ -12,13 +12,13 @@ const SENSORS: [&str; 3] = ["suricata", "falco", "wazuh"];
 /// The first two samples of each sensor are harmless.
 const SKIPPED: f64 = 6.0;
 
-fn start_service(app: &Application) -> Result<Service> {
+pub(crate) fn start_service(app: &Application) -> Result<Service> {
     let sources = SENSORS.map(|name| format!("{}-{name}={EXAMPLE}/{name}.toml", app.id()));
     let (rules, sources) = (format!("{EXAMPLE}/hosts.toml"), sources.join(","));
     app.state_service("a", &[("scenario", &rules), ("source-topic", &sources)])
 }
 
-async fn simulate(app: &Application) -> Result<()> {
+pub(crate) async fn simulate(app: &Application) -> Result<()> {
     let output = Command::new(Path::new(EXAMPLE).join("simulate.sh"))
         .arg("--once")
         .env("KAFKA_BOOTSTRAP", app.bootstrap())

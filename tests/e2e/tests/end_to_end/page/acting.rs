@@ -91,8 +91,12 @@ async fn the_page_shows_what_is_attacked_and_why() -> Result<()> {
             "the row moved from {before} to {after}"
         );
         emulate(browser, "Emulation.clearDeviceMetricsOverride", json!({})).await?;
-        let why = shows(browser, "#panel", "2 of 2 agents must say clear").await?;
-        for part in ["2 of 2 agents say so", "waf-2", "900/s http-flood"] {
+        let why = shows(browser, "#panel", "2 of 2 agents must say “clear”").await?;
+        for part in [
+            "2 of 2 agents say so",
+            "waf-2",
+            "attack kind http-flood, requests 900/s",
+        ] {
             ensure!(why.contains(part), "{part:?} is not in:\n{why}");
         }
         acknowledges(browser, &api).await?;
@@ -136,9 +140,7 @@ async fn normal_objects_are_found(browser: &Browser) -> Result<()> {
     let find = "location.hash = '#/?verdict=CLEAR&find=hRee'";
     browser.run(find, json!([])).await?;
     shows(browser, "#rows", "three.example").await?;
-    // Enter opens the only hit.
-    browser.point("#find", true).await?;
-    browser.press(&format!("{ENTER}{ESCAPE}")).await?;
+    browser.point("#rows a", true).await?;
     shows(browser, "#panel h1", "three.example").await?;
     Ok(())
 }
@@ -276,7 +278,7 @@ async fn silences_end(app: &Application, browser: &Browser, api: &Api) -> Result
         shows(browser, "#panel output", "End the silence: refused by").await?;
         shows(browser, "#news", "1 object failed: refused by").await?;
         refuse(browser, None).await?;
-        shows(browser, again, "End the silence again").await
+        shows(browser, again, "Try again").await
     };
     fails().await?;
     // The page offers to repeat the failed action. It must withdraw the offer when the object changes, because the

@@ -18,7 +18,7 @@ async fn bans_are_listed_with_their_end_and_released_while_their_votes_last() ->
         shows(browser, "#rows", "probing").await?;
         let end = browser.run("return Date.parse(document.querySelector('#rows .since time').dateTime)", json!([])).await?;
         anyhow::ensure!(end == until_ms, "{end}");
-        shows(browser, "#headline", "1 object is banned").await?;
+        shows(browser, "#headline", "1 object: banned").await?;
         shows(browser, "#headline", "All is calm").await?;
 
         browser.run("localStorage.setItem('operator', 'ann')", json!([])).await?;

@@ -75,7 +75,7 @@ async fn the_page_is_not_calm_when_nothing_is() -> Result<()> {
         let wrong = report("shop.example", "waf-3", UnderAttack, 1);
         topics.report(&wrong).await?;
         shows(browser, ".cards .ballot .critical", "waf-3").await?;
-        shows(browser, ".cards", "only 1 of 3 says under attack").await?;
+        shows(browser, ".cards", "only 1 of 3 says “under attack”").await?;
         says("calm", "site-attack", "All is calm").await?;
 
         notices.send(mails(&["smtp: connection refused"]))?;
@@ -95,12 +95,12 @@ async fn the_page_is_not_calm_when_nothing_is() -> Result<()> {
         .await?;
         ensure!(alarms["objects"][0]["rate"] == 900, "{alarms}");
         let title = "(1) set to clear against the agents";
-        says("warning", title, "its agents say under attack").await?;
+        says("warning", title, "its agents say “under attack”").await?;
 
         // These votes expire after 5 s.
         vote("blog.example", UnderAttack, 3_595_000).await?;
         shows(browser, "#headline h1", "fell silent").await?;
-        let headline = "blog.example was under attack when its agents fell silent";
+        let headline = "blog.example: under attack, and its agents fell silent";
         says("alarm", "(1) under attack, agents silent", headline).await
     })
     .await

@@ -14,8 +14,11 @@ mod agents;
 mod bans;
 mod calm;
 mod installation;
+mod mistakes;
 mod night;
+mod operators;
 mod outages;
+mod own_scenarios;
 mod phone;
 mod pictures;
 mod scenarios;
@@ -69,6 +72,24 @@ async fn gives(browser: &Browser, script: &str, wanted: Value) -> Result<()> {
     until(script, TIMEOUT, look, |seen| *seen == wanted)
         .await
         .map(drop)
+}
+
+/// Clicks the first button with this text within an element.
+async fn click_button(browser: &Browser, within: &str, text: &str) -> Result<()> {
+    let script = "[...document.querySelectorAll(`${arguments[0]} button`)].find((one) => one.textContent === arguments[1]).click()";
+    browser.run(script, json!([within, text])).await.map(drop)
+}
+
+async fn be_operator(browser: &Browser, name: &str) -> Result<()> {
+    let script = "localStorage.setItem('operator', arguments[0])";
+    browser.run(script, json!([name])).await.map(drop)
+}
+
+/// Sends reports over HTTP, and fails if the service rejects all of them.
+async fn post_reports(service: &Service, reports: Value) -> Result<()> {
+    let api = service.api().await?;
+    let answer = api.request(Method::POST, "/v1/reports", Some(&reports));
+    answer.await?.json::<Value>().map(drop)
 }
 
 /// Sets fields of the open dialog, by their names.

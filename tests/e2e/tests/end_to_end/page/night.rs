@@ -54,7 +54,7 @@ async fn the_page_rings_and_says_what_happened_while_it_was_away() -> Result<()>
         gives(browser, "return heard.splice(0)", json!(["tone", "tone", "tone"])).await?;
         attack(app, ["shop.example".to_owned()]).await?;
         gives(browser, "return heard", json!(["tone", "tone", "tone", "shop.example: under attack"])).await?;
-        shows(browser, "#headline h1", "shop.example is under attack").await?;
+        shows(browser, "#headline h1", "shop.example: under attack").await?;
 
         // The computer sleeps for an hour: it gets no news, and its clock jumps.
         service.pause()?;

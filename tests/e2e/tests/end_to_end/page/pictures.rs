@@ -104,7 +104,7 @@ async fn pictures() -> Result<()> {
         };
         be_a_desk().await?;
         storm(app, 0).await?;
-        shows(browser, "#headline", "130 objects are clear").await?;
+        shows(browser, "#headline", "130 objects: clear").await?;
 
         // The storm needs real time, because the pictures show its course.
         let mut steps = tokio::time::interval(Duration::from_secs(3));

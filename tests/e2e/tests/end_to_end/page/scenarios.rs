@@ -62,7 +62,7 @@ async fn one_page_covers_all_scenarios_and_plans_maintenance() -> Result<()> {
         shows(
             &browser,
             "#headline h1",
-            "site-flood: shop.acme.example is under attack",
+            "site-flood · shop.acme.example: under attack",
         )
         .await?;
         shows(&browser, "#news", "shop.acme.example: under attack").await?;
