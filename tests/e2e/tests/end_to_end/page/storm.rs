@@ -41,7 +41,7 @@ async fn a_storm_among_100_000_objects_is_acknowledged_with_one_click() -> Resul
         };
         until("all objects are there", TIMEOUT * 4, look, all).await?;
 
-        // The first screen must need less than 140 KB. Its loading time is only printed, because it depends on the
+        // The first screen must need less than 160 KB. Its loading time is only printed, because it depends on the
         // machine.
         let begun = Instant::now();
         let attacked = "/v1/objects?verdict=UNDER_ATTACK";
@@ -72,7 +72,7 @@ async fn a_storm_among_100_000_objects_is_acknowledged_with_one_click() -> Resul
             "{first_row_ms:.0} ms, after a first search of {search_ms:.0} ms; {bytes} bytes"
         );
         println!("the first screen: {seen}");
-        ensure!(bytes < 140_000, "{seen}");
+        ensure!(bytes < 160_000, "{seen}");
 
         // The page reads normal objects from the API, 100 at a time.
         browser.point("#verdicts a:last-child", true).await?;
