@@ -109,7 +109,7 @@ const WARNINGS = {
 };
 
 /** What a transition was, and who did it. */
-function told({ cause, action, operator, verdict, basis }, before) {
+function told({ cause, action, operator, note, verdict, basis }, before) {
   const who = h("b", {}, h("bdi", {}, operator ?? "an operator"));
   const acts = {
     SET_STATE: ["set to ", words(verdict), " by ", who],
@@ -119,6 +119,8 @@ function told({ cause, action, operator, verdict, basis }, before) {
     SILENCE: ["silenced by ", who],
     CLEAR_SILENCE: ["silence ended by ", who],
   };
+  // An undo is sent as the opposite action, and may give the object back to somebody else.
+  if (acts[action] && note === "undo") return ["an action was undone by ", who];
   if (acts[action]) return acts[action];
   const why = { TIE: "a tie", NO_QUORUM: "too few votes" }[basis];
   if (cause === "OVERRIDE" && !action && !operator) return [words(verdict), ": ", why && `${why} `, "after a mute or a withdrawal began or ended"];
@@ -384,6 +386,6 @@ export class ObjectView {
       h("div", { class: "strip", "aria-hidden": "true" }, parts),
       h("ol", { class: "past" }, past.map((one, i) =>
         h("li", {}, time(one.at_ms, "second"), badge(shade(one.verdict, severities[one.verdict])),
-          h("span", {}, told(one, past[i + 1]), one.note && [": ", h("bdi", {}, one.note)])))));
+          h("span", {}, told(one, past[i + 1]), one.note && one.note !== "undo" && [": ", h("bdi", {}, one.note)])))));
   }
 }

@@ -53,6 +53,7 @@ async fn undo_reverts_only_its_own_action_and_the_incident_names_who_has_it() ->
         // Bob's own Undo gives it back to her.
         click_button(bob, "#toast", "Undo").await?;
         shows(ann, ORDERS, "Acknowledged by ann").await?;
+        shows(ann, "[aria-label='What happened']", "undone by bob").await?;
         open_timeline(ann, "bob pressed Undo, so ann has it again").await?;
 
         press_on(ann, "blog", "Acknowledge").await?;
