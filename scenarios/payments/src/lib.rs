@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use engine::{
-    scenario::{Case, Decision, Fields, Opinion, Scenario, majority},
+    scenario::{Case, Decision, Fields, Measurement, Opinion, Scenario, majority},
     serde::{Deserialize, Serialize},
 };
 
@@ -60,6 +60,14 @@ impl Scenario for Payments {
             Answer::Refused { .. } => Provider::Fails,
         };
         Opinion::new(&probe.provider, &probe.origin.probe, vote, probe.at)
+    }
+
+    /// The reason of a refusal is the cause that the page, the incident and the email show.
+    fn measurement<'r>(&self, probe: &'r Probe) -> Measurement<'r> {
+        match &probe.result {
+            Answer::Accepted => Measurement::default(),
+            Answer::Refused { reason } => Measurement::new(Some(reason), None),
+        }
     }
 
     fn freshness_ms(&self) -> i64 {

@@ -100,9 +100,10 @@ async fn check_payments(browser: &Browser, service: &Service) -> Result<()> {
     post_reports(service, reports).await?;
     shows(browser, "#headline h1", "acme-bank: fails").await?;
     shows(browser, ".cards", "No alarm, although 2 agents say “fails”").await?;
-    shows(browser, "#rows", "transfers\t240.2").await?;
+    shows(browser, "#rows", "timeout\ttransfers\t240.2").await?;
     let columns = [
         "Object",
+        "Cause",
         "Team",
         "Lost amount",
         "Since",
