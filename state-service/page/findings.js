@@ -17,10 +17,15 @@ const actor = (name) => h("b", {}, h("bdi", { translate: "no" }, name ?? "somebo
 /** The strongest attack matters most. Without a rate, the cause that most agents give does. @param {?Incident} [incident] */
 const hasStrongest = (incident) => unit.isRate() && incident?.peak?.rate != null;
 
-/** The different findings of an incident as one text, if the agents agree on none of them. @param {?Incident} [incident] */
+/** The different findings of an incident, if the agents agree on none of them. @param {?Incident} [incident] */
+export function tiedFindings(incident) {
+  if (!incident?.details || incident.details.cause || hasStrongest(incident)) return [];
+  return [...new Set(incident.details.findings.flatMap(({ kind }) => kind ?? []))];
+}
+
+/** The same as one text. @param {?Incident} [incident] */
 export function tiedKinds(incident) {
-  if (!incident?.details || incident.details.cause || hasStrongest(incident)) return undefined;
-  const kinds = [...new Set(incident.details.findings.flatMap(({ kind }) => kind ?? []))];
+  const kinds = tiedFindings(incident);
   const more = kinds.length > MAX_KINDS ? `; and ${number(kinds.length - MAX_KINDS)} more` : "";
   return kinds.length ? kinds.slice(0, MAX_KINDS).join("; ") + more : undefined;
 }

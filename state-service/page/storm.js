@@ -1,5 +1,6 @@
 // Makes one thing of many alarms: their totals, their order and their groups. This module is pure.
 
+import { tiedFindings } from "./findings.js";
 import { looks, unit } from "./show.js";
 
 /** A list with more rows than this has groups. */
@@ -42,10 +43,11 @@ export function domain(id) {
 export function totals(rows) {
   const kinds = new Map();
   const sum = { objects: rows.length, taken: 0, since: Infinity, rate: null };
-  for (const { acknowledgement, since, rate, kind } of rows) {
+  for (const { acknowledgement, since, rate, kind, incident } of rows) {
     if (acknowledgement) sum.taken += 1;
     if (rate != null) sum.rate = unit.isRate() ? sum.rate + rate : Math.max(sum.rate, rate);
-    if (kind) kinds.set(kind, (kinds.get(kind) ?? 0) + 1);
+    const tied = tiedFindings(incident);
+    for (const one of tied.length ? tied : [kind]) if (one) kinds.set(one, (kinds.get(one) ?? 0) + 1);
     sum.since = Math.min(sum.since, since);
   }
   return { ...sum, kinds: [...kinds].sort((a, b) => b[1] - a[1]).map(([kind]) => kind) };

@@ -4,6 +4,7 @@ import test from "node:test";
 import "./browser.js";
 import { causeOf } from "../../page/findings.js";
 import { unit } from "../../page/show.js";
+import { totals } from "../../page/storm.js";
 import { steps } from "../../page/story.js";
 
 test("the cause is that of most agents, or all findings on a tie, or the strongest attack", (context) => {
@@ -22,6 +23,11 @@ test("the cause is that of most agents, or all findings on a tie, or the stronge
     unit.text = text;
     assert.equal(causeOf(incident), expected);
   }
+});
+
+test("the headline names a finding once, even if several objects have it among others", () => {
+  const row = (kinds) => ({ kind: [...kinds].join("; "), incident: { details: { findings: [...kinds].map((kind) => ({ kind })) } } });
+  assert.deepEqual(totals([row("ab"), row("bc"), { kind: "b" }]).kinds, ["b", "a", "c"]);
 });
 
 test("a timeline names each finding and each operator", () => {
