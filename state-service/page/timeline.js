@@ -160,6 +160,8 @@ export class Timeline {
     const used = lane * lanes.length;
     const sum = unit.isRate() ? chart(drawn, sums, from, until) : { top: 0 };
     const marks = ticks(from, until, this.element.clientWidth > 700 ? 8 : this.element.clientWidth > 480 ? 4 : 3);
+    // A time this close to the edge would be cut.
+    const edge = this.element.clientWidth > 480 ? 25 : 100;
     const precision = marks[1] - marks[0] < 60_000 ? "second" : "minute";
     const left = (at) => `left: ${x(at) / 10}%`;
     // Thin lines touch each other, so that a storm is one shape.
@@ -181,7 +183,7 @@ export class Timeline {
           : h("p", {}, empty)),
       h("div", { class: "names" }, sum.top > 0 && [h("b", {}, amount(sum.top)), h("span", {}, sum.isPeak ? "sum of peaks" : "sum of rates")]),
       h("div", { class: "plot sums", style: `height: ${SUMS + (isFixed ? height - room : 0)}px` }, marks.map((at) => h("i", { style: left(at) })), sum.picture),
-      h("div", { class: "axis" }, marks.filter((at) => x(at) > 25 && x(at) < WIDTH - 25).map((at) => h("span", { style: left(at) }, time(at, precision)))),
+      h("div", { class: "axis" }, marks.filter((at) => x(at) > edge && x(at) < WIDTH - edge).map((at) => h("span", { style: left(at) }, time(at, precision)))),
       h("figcaption", {}, Object.entries(LEGEND).filter(([look]) => paths[look]).map(([look, text]) => key(look, text)),
         sum.top > 0 && key("peaks", "sum of peaks"), sum.top > 0 && sum.hasLine && key("measured", "sum of rates, while this page is open")),
     ]);
