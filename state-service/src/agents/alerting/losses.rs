@@ -17,7 +17,7 @@ const SHOWN_FOR_MS: i64 = 2 * 60_000;
 pub(super) struct Loss {
     pub(super) at_ms: i64,
     reason: String,
-    /// See [`Fates::series_ms`]. An instance of an earlier release does not send it.
+    /// See [`Fates::series_ms`]. Set only if the sender got an error, and so knows of the loss.
     #[serde(default)]
     series_ms: Option<i64>,
 }
@@ -27,7 +27,15 @@ impl Loss {
         Some(Self {
             at_ms: fates.last_lost_ms()?,
             reason: fates.reason.clone(),
+            series_ms: None,
+        })
+    }
+
+    /// Like [`Self::of`], for requests that were rejected.
+    pub(super) fn of_requests(fates: &Fates) -> Option<Self> {
+        Some(Self {
             series_ms: Some(fates.series_ms),
+            ..Self::of(fates)?
         })
     }
 
@@ -35,9 +43,9 @@ impl Loss {
         (-MAX_LAG_MS..=SHOWN_FOR_MS).contains(&now_ms.saturating_sub(self.at_ms))
     }
 
-    /// Can further losses be expected, even though reports have counted since? After a single loss, no. An agent that
-    /// has lost some of its reports for a while must go without a loss for twice as long.
-    pub(super) fn may_recur(&self, now_ms: i64) -> bool {
+    /// Must people be warned even though reports have counted since? Yes, if the sender does not know of the loss. After a single
+    /// rejected request, no. An agent that has had rejections for a while must go without one for twice as long.
+    pub(super) fn outlasts_valid_reports(&self, now_ms: i64) -> bool {
         let quiet_ms = now_ms.saturating_sub(self.at_ms).max(0);
         self.series_ms
             .is_none_or(|series_ms| quiet_ms < series_ms.saturating_mul(2))

@@ -176,7 +176,7 @@ impl AlertingFacts {
 
     /// Takes what has become of an agent's requests.
     pub(super) fn add_requests(&mut self, agent_id: &str, fates: &Fates) {
-        if let Some(loss) = Loss::of(fates) {
+        if let Some(loss) = Loss::of_requests(fates) {
             self.add_loss(agent_id.to_owned(), loss);
         }
     }
@@ -189,7 +189,9 @@ impl AlertingFacts {
         pace_ms: Option<i64>,
         now_ms: i64,
     ) {
-        self.add_requests(agent_id, fates);
+        if let Some(loss) = Loss::of(fates) {
+            self.add_loss(agent_id.to_owned(), loss);
+        }
         let entry = RosterEntry {
             counted_ms: super::list::unless_ahead(fates.counted_ms, now_ms),
             pace_ms,
@@ -335,8 +337,8 @@ impl AlertingFacts {
             let (is_shown, which) = if is_last {
                 (is_recent || voters.is_missing(agent_id), "reports")
             } else {
-                let may_recur = loss.may_recur(application.now_ms);
-                (is_recent && may_recur, "some reports")
+                let is_open = loss.outlasts_valid_reports(application.now_ms);
+                (is_recent && is_open, "some reports")
             };
             if is_shown && !application.is_muted(agent_id) {
                 let mut problem =

@@ -17,6 +17,8 @@ struct World {
     flags: Vec<&'static str>,
     roster: Roster,
     fates: BTreeMap<String, Fates>,
+    /// The rejected requests of agent `a`.
+    requests: Fates,
     paces: BTreeMap<String, i64>,
     listed: Vec<Agent>,
     votes_in_alarms: BTreeMap<String, u64>,
@@ -98,6 +100,7 @@ impl World {
             let heard_ms = fates.counted_ms.filter(|ms| now_ms - ms < DAY * SECOND);
             facts.add_heard(&agent(id, &json!({"last_heard_ms": heard_ms})));
         }
+        facts.add_requests("a", &self.requests);
         facts.add_votes_in_alarms(&self.votes_in_alarms);
         facts.has_logs = self.has_logs;
         let flags = Vec::from_iter(self.flags.iter().map(|flag| flag[2..].to_owned()));
@@ -409,12 +412,20 @@ fn right_reports_end_the_warning_unless_the_losses_keep_recurring() {
         (&[10, DAY], DAY + 1, DAY + 1, None),
     ] {
         let mut world = World::default();
-        losses.iter().for_each(|second| world.lose("a", *second));
+        for second in losses {
+            world.requests.lost("bad", second * SECOND);
+        }
         world.count("a b", counted);
         let problems = world.status(asked).problems;
         let detail = problems.first().map(|one| one.detail.as_str());
         assert_eq!(detail, expected, "{losses:?} at {asked}");
     }
+
+    // The sender of a dead letter gets no error, and that report may have been its only finding.
+    let mut world = World::default();
+    world.lose("a", 10);
+    world.count("a b", 11);
+    assert_eq!(Some(&*world.status(130).problems[0].detail), SOME);
 }
 
 #[test]
