@@ -84,6 +84,13 @@ async fn set(api: &Api, verdict: &str) -> Result<()> {
     Ok(())
 }
 
+/// Waits for exactly these verdicts. The API can show a state before Kafka has written the marker of its transaction.
+async fn is_published(app: &Application, expected: &[&str]) -> Result<()> {
+    let look = async || verdicts(app).await;
+    until("the verdicts", TIMEOUT, look, |seen| seen == expected).await?;
+    Ok(())
+}
+
 /// The published verdicts of [`SITE`].
 async fn verdicts(app: &Application) -> Result<Vec<String>> {
     let states = app.topics()?.states_of(SITE).await?;
@@ -128,7 +135,7 @@ async fn after_a_cut_the_service_goes_on_where_the_log_was_cut() -> Result<()> {
         // Exactly the new reports were processed.
         ensure!(count(&service, "shared_state_records_processed_total").await? == "15");
         set(&service.api().await?, "UNDER_ATTACK").await?;
-        ensure!(verdicts(app).await? == ["UNDER_ATTACK", "CLEAR", "UNDER_ATTACK"]);
+        is_published(app, &["UNDER_ATTACK", "CLEAR", "UNDER_ATTACK"]).await?;
         ensure!(app.topics()?.dead_letters().await?.is_empty());
         Ok(())
     })
@@ -308,7 +315,7 @@ async fn a_copy_without_the_last_record_waits_for_a_choice_and_repeats_no_comman
             "{letters:?}"
         );
         set(&api, "UNDER_ATTACK").await?;
-        ensure!(verdicts(new).await? == ["UNDER_ATTACK", "CLEAR", "UNDER_ATTACK"]);
+        is_published(new, &["UNDER_ATTACK", "CLEAR", "UNDER_ATTACK"]).await?;
         Ok(())
     })
     .await
