@@ -8,32 +8,25 @@
 use std::{ffi::CString, ptr};
 
 use futures_channel::oneshot;
-use futures_util::future::Either;
 use rdkafka::{
     bindings::{self as rdsys, rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR},
     client::Client,
     error::{KafkaError, KafkaResult},
     message::ToBytes,
-    producer::{
-        DeliveryFuture, FutureProducer, FutureRecord, Producer as _, ProducerContext,
-        future_producer::OwnedDeliveryResult,
-    },
+    producer::{FutureRecord, ProducerContext},
     util::IntoOpaque as _,
 };
 
-use super::KafkaContext;
+use super::async_producer::{AsyncProducer, Receiver, Sender};
 
 type Record<'r, K> = FutureRecord<'r, K, [u8]>;
-type Receiver = oneshot::Receiver<OwnedDeliveryResult>;
-/// What the producer's thread expects in the field `_private` of each message.
-type Sender = Box<oneshot::Sender<OwnedDeliveryResult>>;
 
 /// Queues the records, and keeps their order within each partition. Returns for each one the future of its delivery, or
 /// why it was refused.
 pub(super) fn enqueue<K: ToBytes + ?Sized>(
-    producer: &FutureProducer<KafkaContext>,
+    producer: &AsyncProducer,
     records: Vec<Record<'_, K>>,
-) -> Vec<KafkaResult<Either<DeliveryFuture, Receiver>>> {
+) -> Vec<KafkaResult<Receiver>> {
     let topic = records.first().map_or("", |record| record.topic);
     // A batch has one topic and one partition, and neither headers nor timestamps.
     let fits = |record: &Record<'_, K>| {
@@ -42,10 +35,7 @@ pub(super) fn enqueue<K: ToBytes + ?Sized>(
     };
     let handle = records.iter().all(fits).then(|| Topic::of(producer, topic));
     let Some(handle) = handle.flatten() else {
-        let send = |record| match producer.send_result(record) {
-            Ok(delivery) => Ok(Either::Left(delivery)),
-            Err((error, _)) => Err(error),
-        };
+        let send = |record| producer.send(record).map_err(|(error, _)| error);
         return records.into_iter().map(send).collect();
     };
     let mut queued = Vec::from_iter(records.iter().map(|_| Err(KafkaError::Canceled)));
@@ -54,7 +44,7 @@ pub(super) fn enqueue<K: ToBytes + ?Sized>(
     for batch in sorted.chunk_by_mut(|(a, _), (b, _)| a.partition == b.partition) {
         let results = handle.produce(producer.client(), batch.iter().map(|(record, _)| *record));
         for ((_, queued), result) in batch.iter_mut().zip(results) {
-            **queued = result.map(Either::Right);
+            **queued = result;
         }
     }
     queued
@@ -64,14 +54,14 @@ pub(super) fn enqueue<K: ToBytes + ?Sized>(
 struct Topic(*mut rdsys::rd_kafka_topic_t);
 
 impl Topic {
-    fn of(producer: &FutureProducer<KafkaContext>, name: &str) -> Option<Self> {
+    fn of(producer: &AsyncProducer, name: &str) -> Option<Self> {
         let (client, name) = (producer.client().native_ptr(), CString::new(name).ok()?);
         // SAFETY: the client is alive, and the name is a C string.
         let handle = unsafe { rdsys::rd_kafka_topic_new(client, name.as_ptr(), ptr::null_mut()) };
         (!handle.is_null()).then(|| Self(handle))
     }
 
-    /// Queues records of one partition. The type of `_client` proves what its thread does with `_private`.
+    /// Queues records of one partition. The type of `_client` proves what its context does with `_private`.
     fn produce<'r, K: ToBytes + ?Sized + 'r>(
         &self,
         _client: &Client<impl ProducerContext<DeliveryOpaque = Sender>>,

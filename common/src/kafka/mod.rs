@@ -1,6 +1,7 @@
 //! Creates Kafka clients with the settings of this project. Users can add any other setting of librdkafka.
 
 pub mod access;
+mod async_producer;
 mod batch;
 pub mod bookmark;
 pub mod certificates;

@@ -16,7 +16,7 @@ use rdkafka::{
     consumer::{BaseConsumer, Consumer as _, ConsumerContext, StreamConsumer},
     error::{KafkaError, KafkaResult},
     message::BorrowedMessage,
-    producer::{BaseProducer, FutureProducer, Producer as _, ProducerContext, ThreadedProducer},
+    producer::{BaseProducer, Producer as _, ProducerContext, ThreadedProducer},
 };
 
 use super::token;
@@ -46,7 +46,6 @@ any_client!(BaseConsumer, ConsumerContext, client);
 any_client!(StreamConsumer, ConsumerContext, client);
 any_client!(BaseProducer, ProducerContext, client);
 any_client!(ThreadedProducer, ProducerContext, client);
-any_client!(FutureProducer, ClientContext, client);
 any_client!(AdminClient, ClientContext, inner);
 
 /// The epoch of the leader that has appended a record; -1 if the broker does not tell it.
@@ -80,14 +79,17 @@ pub fn last_known_end(
 /// The value of the last header with this name. rdkafka's own functions panic if the name of any header is not UTF-8.
 #[must_use]
 pub fn last_header<'m>(message: &'m BorrowedMessage<'_>, name: &str) -> Option<&'m [u8]> {
-    let name = CString::new(name).ok()?;
     let (mut list, mut value, mut len) = (ptr::null_mut(), ptr::null(), 0);
     // SAFETY: the message owns the list, and the list owns the value.
     unsafe {
         let is_found = rdsys::rd_kafka_message_headers(message.ptr(), &raw mut list)
             == RD_KAFKA_RESP_ERR_NO_ERROR
-            && rdsys::rd_kafka_header_get_last(list, name.as_ptr(), &raw mut value, &raw mut len)
-                == RD_KAFKA_RESP_ERR_NO_ERROR;
+            && rdsys::rd_kafka_header_get_last(
+                list,
+                CString::new(name).ok()?.as_ptr(),
+                &raw mut value,
+                &raw mut len,
+            ) == RD_KAFKA_RESP_ERR_NO_ERROR;
         (is_found && !value.is_null()).then(|| std::slice::from_raw_parts(value.cast(), len))
     }
 }

@@ -1,21 +1,30 @@
 //! Writes records to Kafka, and waits until the brokers have stored each of them.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use parking_lot::Mutex;
 use rdkafka::{
     ClientConfig, ClientContext,
     client::Client,
-    error::{KafkaError, KafkaResult},
+    error::{KafkaError, KafkaResult, RDKafkaErrorCode::QueueFull},
     message::ToBytes,
-    producer::{FutureProducer, FutureRecord, Producer as _, future_producer::Delivery},
-    util::Timeout,
+    producer::{FutureRecord, future_producer::Delivery},
 };
 
-use super::{KafkaContext, batch};
+use super::{
+    KafkaContext,
+    async_producer::{AsyncProducer, Receiver},
+    batch,
+    reconnect::check_connection,
+};
 
 /// Time between two checks of the connection to the brokers while a record is being written.
 const WAIT: Duration = Duration::from_millis(500);
+/// Pause before a record is offered again to a full queue.
+const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Writes records. If all brokers are lost while a record waits, it reconnects (see [`KafkaContext::reconnect`]).
 ///
@@ -24,8 +33,8 @@ const WAIT: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 pub struct RecordWriter {
     /// Lends its client, which can still make other requests after the producer has failed.
-    first: FutureProducer<KafkaContext>,
-    current: Arc<Mutex<FutureProducer<KafkaContext>>>,
+    first: Arc<AsyncProducer>,
+    current: Arc<Mutex<Arc<AsyncProducer>>>,
     config: Arc<ClientConfig>,
     connection: KafkaContext,
 }
@@ -41,7 +50,7 @@ impl RecordWriter {
 
     fn with_context(config: &ClientConfig, connection: KafkaContext) -> KafkaResult<Self> {
         let config = Arc::new(super::without_rebootstrap(config));
-        let first: FutureProducer<_> = super::create_with(&config, connection.clone())?;
+        let first = AsyncProducer::start(&config, connection.clone())?;
         Ok(Self {
             current: Arc::new(Mutex::new(first.clone())),
             first,
@@ -54,20 +63,26 @@ impl RecordWriter {
     ///
     /// # Errors
     /// The brokers refuse the record, or do not accept it within `message.timeout.ms`.
-    pub async fn write<K, P>(&self, record: FutureRecord<'_, K, P>) -> Result<Delivery, KafkaError>
+    pub async fn write<K, P>(
+        &self,
+        mut record: FutureRecord<'_, K, P>,
+    ) -> Result<Delivery, KafkaError>
     where
         K: ToBytes + ?Sized,
         P: ToBytes + ?Sized,
     {
         let producer = self.producer();
-        let mut delivery = std::pin::pin!(producer.send(record, Timeout::Never));
-        loop {
-            self.reconnect().await;
-            tokio::select! {
-                delivered = &mut delivery => return delivered.map_err(|(error, _)| error),
-                () = tokio::time::sleep(WAIT) => {}
+        let queued = async {
+            loop {
+                match producer.send(record) {
+                    Err((KafkaError::MessageProduction(QueueFull), refused)) => record = refused,
+                    queued => return queued.map_err(|(error, _)| error),
+                }
+                tokio::time::sleep(FULL_QUEUE_PAUSE).await;
             }
-        }
+        };
+        self.watching(&producer, async { delivered(queued.await).await })
+            .await
     }
 
     /// Writes records in this order, without waiting for each one. Returns the result for each record.
@@ -84,28 +99,33 @@ impl RecordWriter {
         records: impl Iterator<Item = FutureRecord<'r, K, [u8]>>,
     ) -> Vec<Result<Delivery, KafkaError>> {
         let producer = self.producer();
-        self.reconnect().await;
         let queued = batch::enqueue(&producer, records.collect());
-        let mut all = std::pin::pin!(async {
+        let all = async {
             let mut results = Vec::with_capacity(queued.len());
             // Wait for the last record first. Otherwise, this task would be woken for nearly every record.
             for delivery in queued.into_iter().rev() {
-                let delivered = async {
-                    delivery?
-                        .await
-                        .map_err(|_| KafkaError::Canceled)?
-                        .map_err(|(error, _)| error)
-                };
-                results.push(delivered.await);
+                results.push(delivered(delivery).await);
             }
             results.reverse();
             results
-        });
+        };
+        self.watching(&producer, all).await
+    }
+
+    /// Waits for `deliveries`, and watches the connection meanwhile.
+    async fn watching<T>(
+        &self,
+        producer: &AsyncProducer,
+        deliveries: impl Future<Output = T>,
+    ) -> T {
+        let mut deliveries = std::pin::pin!(deliveries);
         loop {
-            tokio::select! {
-                results = &mut all => return results,
-                () = tokio::time::sleep(WAIT) => self.reconnect().await,
+            self.reconnect().await;
+            if let Ok(results) = tokio::time::timeout(WAIT, &mut deliveries).await {
+                return results;
             }
+            // The runtime in which the producer was created may have ended.
+            producer.serve();
         }
     }
 
@@ -116,11 +136,11 @@ impl RecordWriter {
     }
 
     /// The producer for the next records. Replaces one that has failed.
-    fn producer(&self) -> FutureProducer<KafkaContext> {
+    fn producer(&self) -> Arc<AsyncProducer> {
         let mut current = self.current.lock();
         if let Some((_, reason)) = current.client().fatal_error() {
             tracing::warn!(reason, "replacing a producer that has failed");
-            match super::create_with(&self.config, self.connection.clone()) {
+            match AsyncProducer::start(&self.config, self.connection.clone()) {
                 Ok(new) => *current = new,
                 Err(error) => tracing::warn!(%error, "cannot create a producer"),
             }
@@ -128,14 +148,21 @@ impl RecordWriter {
         current.clone()
     }
 
-    /// Checks the connection on a thread for blocking work, because it may have to wait for a broker.
+    /// If a check of the connection is due, makes it on a thread for blocking work, because it may have to wait for a broker.
     async fn reconnect(&self) {
-        let (producer, connection) = (self.current.lock().clone(), self.connection.clone());
-        let reconnect = move || connection.reconnect(producer.client());
+        if !self.connection.check.is_due(Instant::now()) {
+            return;
+        }
+        let (producer, servers) = (self.current.lock().clone(), self.connection.servers.clone());
+        let reconnect = move || check_connection(producer.client(), &servers);
         if let Err(error) = tokio::task::spawn_blocking(reconnect).await {
             tracing::warn!(%error, "cannot check the connection to the brokers");
         }
     }
+}
+
+async fn delivered(queued: KafkaResult<Receiver>) -> KafkaResult<Delivery> {
+    queued?.await.map_err(|_| KafkaError::Canceled)?
 }
 
 #[cfg(test)]
@@ -179,6 +206,30 @@ mod tests {
             let places = results.map(|result| result.ok().map(|at| (at.partition, at.offset)));
             assert_eq!(Vec::from_iter(places), expected);
         }
+    }
+
+    #[tokio::test]
+    async fn a_record_waits_for_room_in_the_queue() {
+        let brokers = MockCluster::new(1).unwrap();
+        brokers.create_topic("t", 1, 1).unwrap();
+        let mut config = ClientConfig::new();
+        config.set("bootstrap.servers", brokers.bootstrap_servers());
+        let writer = RecordWriter::new(config.set("queue.buffering.max.messages", "1")).unwrap();
+        let write = || writer.write(FutureRecord::to("t").key("k").payload("v"));
+        let (first, second) = tokio::try_join!(write(), write()).unwrap();
+        assert_eq!((first.offset, second.offset), (0, 1));
+    }
+
+    #[test]
+    fn a_writer_outlives_its_runtime() {
+        let brokers = MockCluster::new(1).unwrap();
+        brokers.create_topic("t", 1, 1).unwrap();
+        let mut config = ClientConfig::new();
+        config.set("bootstrap.servers", brokers.bootstrap_servers());
+        let runtime = || tokio::runtime::Runtime::new().unwrap();
+        let writer = runtime().block_on(async { RecordWriter::new(&config).unwrap() });
+        let written = writer.write(FutureRecord::to("t").key("k").payload("v"));
+        assert_eq!(runtime().block_on(written).unwrap().offset, 0);
     }
 
     #[tokio::test]
