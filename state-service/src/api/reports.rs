@@ -2,7 +2,6 @@
 
 use axum::{
     Extension, Json,
-    body::Bytes,
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
@@ -22,6 +21,7 @@ use crate::{
     agents::senders::Sender,
     hooks::{
         HookBody, HookOptions, HookRequest, MappedBody, Mapping, PerSite, ReportFields, Speakers,
+        has_packed_record,
     },
     objects::{
         ObjectError, ObjectService,
@@ -236,10 +236,11 @@ fn map_hook(
 }
 
 fn origin(sender: &Sender, body: &TextBody, is_hook: bool) -> BatchOrigin {
+    let is_packed = body.packed.is_some() || is_hook && has_packed_record(body.text.as_str());
     BatchOrigin {
         login: sender.login.clone(),
         is_hook,
-        body_bytes: body.packed.as_ref().map_or(body.text.len(), Bytes::len),
+        body_bytes: (!is_packed).then(|| body.text.len()),
         has_bad_bytes: body.has_bad_bytes,
     }
 }

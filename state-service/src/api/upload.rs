@@ -244,19 +244,11 @@ fn parsed_bytes(json: &[u8], report_bytes: usize) -> usize {
     let mut arrays = 0;
     let mut commas = 0;
     let mut colons = 0;
-    let mut is_in_string = false;
-    let mut is_escaped = false;
-    for byte in json {
+    let mut rest = json;
+    while let Some((byte, after)) = rest.split_first() {
+        rest = after;
         match byte {
-            // Each line may be parsed by itself, so an open quote must not hide the next line.
-            b'\n' => {
-                is_in_string = false;
-                is_escaped = false;
-            }
-            _ if is_escaped => is_escaped = false,
-            b'\\' => is_escaped = is_in_string,
-            b'"' => is_in_string = is_utf8 && !is_in_string,
-            _ if is_in_string => {}
+            b'"' if is_utf8 => rest = after_string(rest),
             b'{' => objects += 1,
             b'[' => arrays += 1,
             b',' => commas += 1,
@@ -268,6 +260,18 @@ fn parsed_bytes(json: &[u8], report_bytes: usize) -> usize {
     let reports = in_arrays.max(objects).min(MAX_REPORTS + 1);
     let copies = if is_utf8 { 2 } else { 8 };
     json.len() * copies + objects * 400 + arrays * 300 + commas * 150 + reports * report_bytes
+}
+
+/// What follows the string in which `rest` begins. Each line may be parsed by itself, so an open quote must not hide the next line.
+fn after_string(mut rest: &[u8]) -> &[u8] {
+    while let Some(at) = memchr::memchr3(b'"', b'\\', b'\n', rest) {
+        match &rest[at..] {
+            [b'\\', b'\n', after @ ..] => return after,
+            [b'\\', _, after @ ..] => rest = after,
+            _ => return &rest[at + 1..],
+        }
+    }
+    &[]
 }
 
 /// Like [`parsed_bytes`], if the values of a batch are parsed one at a time.

@@ -51,6 +51,7 @@ pub(crate) use reduce::{
 };
 
 pub(crate) use skipped::SkipCache;
+pub(crate) use unwrap::firehose::has_packed_record;
 
 /// The fields of a report, as JSON.
 pub(crate) type ReportFields = Map<String, Value>;

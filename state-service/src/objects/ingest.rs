@@ -9,7 +9,7 @@ use std::{
 
 use common::process::time::now_ms;
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
+use tokio::{runtime::Handle, task::block_in_place};
 
 use super::{
     ObjectError, ObjectResult, ObjectService,
@@ -23,8 +23,8 @@ use crate::hooks::{CHUNK_ITEMS, MappedBody, MessageDigest, MonitorWarning, Speak
 
 /// Maximum number of reports in one request, unless it is a webhook.
 pub(crate) const MAX_REPORTS: usize = 10_000;
-/// Bodies with more bytes than this are parsed on a thread of their own.
-const LARGE_BODY_BYTES: usize = 32 << 10;
+/// Bodies with up to this many bytes are parsed at once, because a change of threads would take longer.
+const SMALL_BODY_BYTES: usize = 32 << 10;
 /// Maximum number of warnings about monitors in the log of one minute.
 const MAX_LOGGED_WARNINGS: usize = 10;
 
@@ -38,7 +38,8 @@ pub(crate) struct BatchOrigin {
     pub(crate) login: Option<Login>,
     /// Has a mapping made the reports? If not, unknown fields are refused, and so are more than [`MAX_REPORTS`].
     pub(crate) is_hook: bool,
-    pub(crate) body_bytes: usize,
+    /// `None` if the body, or a part of it, is still packed.
+    pub(crate) body_bytes: Option<usize>,
     /// Were bytes that are not UTF-8 replaced?
     pub(crate) has_bad_bytes: bool,
 }
@@ -138,23 +139,16 @@ impl ObjectService {
         batch: BatchOrigin,
         parse: impl FnOnce(&Self, OnItem<'_>) -> Result<MappedBody, E> + Send + 'static,
     ) -> Result<Ingested, E> {
-        let objects = Arc::clone(self);
-        let runtime = Handle::current();
-        let is_large = batch.body_bytes > LARGE_BODY_BYTES;
-        // Thousands of reports would delay the other requests of this thread.
-        let checked = tokio::task::spawn_blocking(move || {
-            if !is_large {
-                return objects.check_all(&batch, &runtime, parse);
-            }
-            // The allocator keeps freed memory for each thread that lives on. A thread that ends gives it back.
-            let checked = thread::scope(|scope| {
-                scope
-                    .spawn(|| objects.check_all(&batch, &runtime, parse))
-                    .join()
-            });
-            checked.unwrap_or_else(|panic| resume_unwind(panic))
-        });
-        let (checked, mut ingested) = checked.await.map_err(ObjectError::internal)??;
+        let is_small = batch
+            .body_bytes
+            .is_some_and(|bytes| bytes <= SMALL_BODY_BYTES);
+        let (objects, runtime) = (Arc::clone(self), Handle::current());
+        let check = move || objects.check_all(&batch, &runtime, parse);
+        let (checked, mut ingested) = if is_small {
+            check()?
+        } else {
+            on_own_thread(check).await??
+        };
         self.write_all(checked, &mut ingested).await;
         if ingested.refused.is_empty() {
             self.hooks
@@ -168,7 +162,7 @@ impl ObjectService {
     }
 
     /// Parses a body and checks its reports. Returns those that are not written yet: a webhook can have any number of
-    /// reports, so they are written in chunks on the way. Blocks.
+    /// reports, so they are written in chunks on the way.
     fn check_all<E: From<ObjectError>>(
         &self,
         batch: &BatchOrigin,
@@ -183,7 +177,8 @@ impl ObjectService {
         let mut refused_agent = None;
         let mut mapped = parse(self, &mut |item: Item<'_>| {
             if batch.is_hook && checked.len() == CHUNK_ITEMS {
-                runtime.block_on(self.write_all(std::mem::take(&mut checked), &mut ingested));
+                let written = self.write_all(std::mem::take(&mut checked), &mut ingested);
+                block_in_place(|| runtime.block_on(written));
             }
             let origin = ReportOrigin {
                 object: None,
@@ -263,6 +258,18 @@ impl ObjectService {
             ingested.count += 1;
         }
     }
+}
+
+/// Runs long `work`, which would delay the other requests of this thread.
+async fn on_own_thread<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> ObjectResult<T> {
+    // The allocator keeps freed memory for each thread that lives on. A thread that ends gives it back.
+    let done = tokio::task::spawn_blocking(move || {
+        let done = thread::spawn(work).join();
+        done.unwrap_or_else(|panic| resume_unwind(panic))
+    });
+    done.await.map_err(ObjectError::internal)
 }
 
 /// Logs each kind of warning once a minute for each agent, because most monitors do not show the answer.

@@ -13,6 +13,7 @@ use engine::{
 
 use crate::cluster::{Cluster, ClusterError, position::RecordPosition};
 
+mod batcher;
 pub(crate) mod bulk;
 pub(crate) mod commands;
 pub(crate) mod example;
@@ -25,6 +26,7 @@ pub(crate) mod legacy;
 pub(crate) mod list;
 pub(crate) mod login;
 pub(crate) mod plain_list;
+mod producers;
 pub(crate) mod read;
 pub(crate) mod report;
 mod rollout;

@@ -2,43 +2,40 @@
 //! like the records of agents.
 
 use std::{
-    sync::Arc,
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
 use common::{
     avro::{Encoder, Schema},
-    kafka::{self, partitioner::partition_of, signature},
+    kafka::{KafkaArgs, partitioner::partition_of},
     now_ms,
     schema::{Command, urls::hide_queries},
 };
 use engine::{runtime::task::fates::Fates, voting::agents::signatures::Keyring};
 use parking_lot::Mutex;
-use rdkafka::{
-    ClientConfig,
-    error::{KafkaError, RDKafkaErrorCode},
-    message::{Header, OwnedHeaders},
-    producer::{FutureRecord, future_producer::Delivery},
-};
-use tokio::sync::OnceCell;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 
-use super::{ObjectError, ObjectResult};
+use super::{
+    ObjectError, ObjectResult,
+    batcher::Batcher,
+    producers::{Producers, Record, Written},
+};
 use crate::cluster::position::RecordPosition;
 
 /// If a client leaves sooner than this, Kafka works, and stores its reports nevertheless.
 const SLOW_WRITE: Duration = Duration::from_secs(1);
 
 pub(crate) struct ReportsWriter {
-    config: ClientConfig,
-    /// Created for the first record, because most instances never write one.
-    writer: OnceCell<kafka::RecordWriter>,
-    topic: String,
+    producers: Arc<Producers>,
+    /// Started for the first record.
+    batcher: OnceLock<Batcher<Record, Written>>,
     max_record_bytes: usize,
     /// Number of partitions of the application's state. The reports topic can have more, but those are not used.
     partitions: u32,
     /// The registered form of each schema in [`COMMAND_SCHEMAS`](common::schema::COMMAND_SCHEMAS).
     command_schemas: Vec<Arc<Schema>>,
-    keys: Arc<Keyring>,
     /// The writes of reports whose clients have stopped waiting, and so got no 503.
     pub(crate) abandoned: Mutex<Fates>,
 }
@@ -61,29 +58,19 @@ impl Drop for PendingWrite<'_> {
 
 impl ReportsWriter {
     pub(crate) fn new(
-        kafka: &kafka::KafkaArgs,
+        kafka: &KafkaArgs,
         topic: String,
         partitions: u32,
         command_schemas: Vec<Arc<Schema>>,
         max_record_bytes: usize,
         keys: Arc<Keyring>,
     ) -> Self {
-        let mut config = kafka.producer(&format!("{topic}-commands"));
-        // An HTTP client waits for the answer, so records wait only until their batch is queued. If a batch is split, librdkafka
-        // polls in a busy loop until the first part is stored. The user's settings take precedence.
-        for (key, value) in [("linger.ms", "1"), ("message.timeout.ms", "10000")] {
-            if config.get(key).is_none() {
-                config.set(key, value);
-            }
-        }
         Self {
-            config,
-            writer: OnceCell::new(),
-            topic,
+            producers: Arc::new(Producers::new(kafka, topic, keys)),
+            batcher: OnceLock::new(),
             max_record_bytes,
             partitions,
             command_schemas,
-            keys,
             abandoned: Mutex::default(),
         }
     }
@@ -107,21 +94,12 @@ impl ReportsWriter {
 
     /// Writes an encoded command or report about an object.
     pub(super) async fn send(&self, object_id: &str, value: &[u8]) -> ObjectResult<RecordPosition> {
-        let mut delivery = self.send_once(object_id, value).await;
-        if needs_new_producer(&delivery) {
-            delivery = self.send_once(object_id, value).await;
-        }
+        let delivery = self.write_all(&[(object_id, value)]).await.pop();
+        let delivery = delivery.unwrap_or(Err(KafkaError::Canceled));
         position(delivery.inspect_err(|error| {
             let object_id = &*hide_queries(object_id);
             tracing::warn!(%error, object_id, "a record was not written");
         }))
-    }
-
-    async fn send_once(&self, object_id: &str, value: &[u8]) -> Result<Delivery, KafkaError> {
-        self.writer()
-            .await?
-            .write(self.record(object_id, value))
-            .await
     }
 
     /// Writes encoded reports in this order, each with the id of its object. Returns the result for each one.
@@ -133,19 +111,7 @@ impl ReportsWriter {
             abandoned: &self.abandoned,
             began: Some(Instant::now()),
         };
-        let mut deliveries = self.write_all(records).await;
-        if deliveries.iter().any(needs_new_producer) {
-            let (records, failed): (Vec<_>, Vec<_>) = records
-                .iter()
-                .copied()
-                .zip(&mut deliveries)
-                .filter(|(_, delivery)| needs_new_producer(delivery))
-                .unzip();
-            let repeated = self.write_all(&records).await;
-            for (delivery, new) in failed.into_iter().zip(repeated) {
-                *delivery = new;
-            }
-        }
+        let deliveries = self.write_all(records).await;
         pending.began = None;
         let mut errors = deliveries.iter().filter_map(|one| one.as_ref().err());
         if let Some(error) = errors.next() {
@@ -155,57 +121,39 @@ impl ReportsWriter {
         deliveries.into_iter().map(position).collect()
     }
 
-    async fn write_all(&self, records: &[(&str, &[u8])]) -> Vec<Result<Delivery, KafkaError>> {
-        let records = Vec::from_iter(records.iter().map(|(id, value)| self.record(id, value)));
-        match self.writer().await {
-            Ok(writer) => writer.write_all(records.into_iter()).await,
-            Err(error) => records.iter().map(|_| Err(error.clone())).collect(),
+    async fn write_all(&self, records: &[(&str, &[u8])]) -> Vec<Written> {
+        let mut groups = BTreeMap::<u32, Vec<usize>>::new();
+        for (index, (id, _)) in records.iter().enumerate() {
+            // Choose the partition here. The producer would also use partitions that were added to the topic later.
+            let partition = partition_of(id.as_bytes(), self.partitions);
+            groups.entry(partition).or_default().push(index);
         }
-    }
-
-    async fn writer(&self) -> Result<&kafka::RecordWriter, KafkaError> {
-        self.writer.get_or_try_init(|| self.connect()).await
-    }
-
-    async fn connect(&self) -> Result<kafka::RecordWriter, KafkaError> {
-        let writer = kafka::RecordWriter::new(&self.config)?;
-        // Without a connection, librdkafka would ask for a producer id only after half a second.
-        let connected = tokio::task::spawn_blocking(move || {
-            kafka::await_connection(writer.client());
-            writer
-        });
-        connected.await.map_err(|_| KafkaError::Canceled)
-    }
-
-    fn record<'r>(&'r self, object_id: &'r str, value: &'r [u8]) -> FutureRecord<'r, str, [u8]> {
-        let mut record = FutureRecord::to(&self.topic).key(object_id).payload(value);
-        // Choose the partition here. The producer would also use partitions that were added to the topic later.
-        record.partition = i32::try_from(partition_of(object_id.as_bytes(), self.partitions)).ok();
-        // Sign even if this instance requires no signatures, because another one may already do so.
-        if let Some(key) = self.keys.read().instances.first() {
-            record = record.headers(OwnedHeaders::new().insert(Header {
-                key: signature::HEADER,
-                value: Some(&key.sign(value)[..]),
-            }));
+        let writes = Vec::from_iter(groups.into_iter().map(|(partition, indexes)| {
+            let own = indexes.iter().map(|index| Record::new(records[*index]));
+            (self.batcher().write(partition, own.collect()), indexes)
+        }));
+        let mut all = Vec::from_iter(records.iter().map(|_| Err(KafkaError::Canceled)));
+        // Wait for the last partition first. Otherwise, this task would be woken for each one.
+        for (results, indexes) in writes.into_iter().rev() {
+            for (index, result) in indexes.into_iter().zip(results.await.unwrap_or_default()) {
+                all[index] = result;
+            }
         }
-        record
+        all
+    }
+
+    fn batcher(&self) -> &Batcher<Record, Written> {
+        self.batcher.get_or_init(|| {
+            let producers = Arc::clone(&self.producers);
+            Batcher::start(move |partition, records, pace| {
+                let producers = Arc::clone(&producers);
+                async move { producers.store(partition, &records, pace).await }
+            })
+        })
     }
 }
 
-/// Was the record refused only because its producer has failed? Many monitors would not send it again.
-fn needs_new_producer(delivery: &Result<Delivery, KafkaError>) -> bool {
-    use RDKafkaErrorCode::{Fatal, OutOfOrderSequenceNumber, PurgeQueue, UnknownProducerId};
-    let code = delivery
-        .as_ref()
-        .err()
-        .and_then(KafkaError::rdkafka_error_code);
-    matches!(
-        code,
-        Some(Fatal | OutOfOrderSequenceNumber | PurgeQueue | UnknownProducerId)
-    )
-}
-
-fn position(delivery: Result<Delivery, KafkaError>) -> ObjectResult<RecordPosition> {
+fn position(delivery: Written) -> ObjectResult<RecordPosition> {
     let delivery = delivery.map_err(|error| match error.rdkafka_error_code() {
         Some(RDKafkaErrorCode::MessageSizeTooLarge) => ObjectError::TooLargeForTopic,
         _ => ObjectError::NotConfirmed,

@@ -16,6 +16,13 @@ pub(super) fn records(value: NodeRef<'_>) -> Option<Vec<&str>> {
     texts(value, "records", "data")
 }
 
+/// Does `body` seem to have a record in gzip, so that it is larger than it looks?
+pub(crate) fn has_packed_record(body: &str) -> bool {
+    /// The first bytes of gzip, in Base64.
+    const GZIP: &str = "\"H4sI";
+    body.contains(GZIP)
+}
+
 /// The text in a record of Firehose, which is in Base64, and in gzip if it comes from CloudWatch.
 pub(crate) fn decode_record(data: &str) -> Result<String, String> {
     let mut bytes = STANDARD
