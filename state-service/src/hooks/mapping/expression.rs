@@ -1,11 +1,12 @@
 //! Compiles the expressions of a mapping, and finds out what they read.
 
-use std::sync::LazyLock;
+use std::{collections::BTreeMap, sync::LazyLock};
 
 use minijinja::{Environment, Expression, UndefinedBehavior};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{filters, providers};
+use crate::hooks::split::document::Node;
 
 /// The only names that an expression may use. Without `range` and other functions, an expression has no way to loop
 /// over anything but the item, the tables and its own literals.
@@ -16,10 +17,8 @@ static LANGUAGE: LazyLock<Environment<'static>> = LazyLock::new(|| {
     // Like a pointer, `item.a.b` has no value if `a` is missing.
     language.set_undefined_behavior(UndefinedBehavior::Chainable);
     language.set_debug(false);
-    language.add_filter("fingerprint", |value: minijinja::Value| {
-        let mut json = serde_json::to_value(value).unwrap_or_default();
-        json.sort_all_objects();
-        fingerprint(&json.to_string())
+    language.add_filter("fingerprint", |value: &minijinja::Value| {
+        fingerprint(&sorted_json(value))
     });
     language.add_filter("_as_number", as_number);
     language.add_filter("lookup", filters::lookup);
@@ -36,6 +35,24 @@ static LANGUAGE: LazyLock<Environment<'static>> = LazyLock::new(|| {
 /// 16 hexadecimal digits. They are stored in the ids of checks, so they must be the same in all releases.
 pub(crate) fn fingerprint(text: &str) -> String {
     format!("{:016x}", xxh3_64(text.as_bytes()))
+}
+
+/// `value` in JSON, with sorted keys.
+fn sorted_json(value: &minijinja::Value) -> String {
+    // Labels are an object of texts, which needs no copy.
+    let labels = value.downcast_object_ref::<Node>().and_then(|node| {
+        let texts = node
+            .get()
+            .fields()
+            .map(|(name, value)| Some((name, value.as_str()?)));
+        texts.collect::<Option<BTreeMap<_, _>>>()
+    });
+    if let Some(labels) = labels {
+        return serde_json::to_string(&labels).unwrap_or_default();
+    }
+    let mut json = serde_json::to_value(value).unwrap_or_default();
+    json.sort_all_objects();
+    json.to_string()
 }
 
 /// Compiles an expression, and checks its names. minijinja would notice a wrong name only when an alert needs it.
@@ -179,6 +196,24 @@ fn a_number_in_a_text_is_compared_as_a_number() {
     ] {
         let result = compile(source).unwrap().eval(&variables).unwrap();
         assert_eq!(result.is_true(), expected, "{source}");
+    }
+}
+
+#[test]
+fn a_fingerprint_is_that_of_sorted_json() {
+    for (json, sorted) in [
+        (
+            r#"{"b":"x","a":"1","a":"\u00e9\n"}"#,
+            r#"{"a":"é\n","b":"x"}"#,
+        ),
+        (
+            r#"{"b":"x","a":{"d":1,"c":null}}"#,
+            r#"{"a":{"c":null,"d":1},"b":"x"}"#,
+        ),
+        ("{ }", "{}"),
+    ] {
+        let value = Node::parse(json).unwrap().get().to_variable();
+        assert_eq!(sorted_json(&value), sorted);
     }
 }
 

@@ -5,7 +5,7 @@ use std::{borrow::Cow, cell::OnceCell, fmt, sync::Arc};
 use itertools::Itertools as _;
 use minijinja::{
     Expression,
-    value::{Object, Serde},
+    value::{Object, Serde, ValueKind},
 };
 use serde::Deserialize;
 use serde_json::Value;
@@ -15,7 +15,10 @@ use super::{
     expression::{VARIABLES, compile, used_paths},
     tables::Tables,
 };
-use crate::{hooks::split::document::NodeRef, objects::times};
+use crate::{
+    hooks::split::document::{Node, NodeRef},
+    objects::times,
+};
 
 /// What selectors need to know besides an item.
 #[derive(Debug, Clone, Copy)]
@@ -221,9 +224,13 @@ impl Selector {
                 let value = expression
                     .eval(item.variables())
                     .map_err(|e| self.failure(&e))?;
-                let json = (!value.is_undefined())
-                    .then(|| serde_json::to_value(value).map(Found::Computed));
-                json.transpose().map_err(|e| self.failure(&e))
+                let json = match value.kind() {
+                    ValueKind::Undefined => return Ok(None),
+                    ValueKind::Bool => Ok(value.is_true().into()),
+                    ValueKind::String => Ok(value.as_str().into()),
+                    _ => serde_json::to_value(value),
+                };
+                Ok(Some(Found::Computed(json.map_err(|e| self.failure(&e))?)))
             }
         }
     }
@@ -282,6 +289,28 @@ impl Selectors {
 
     pub(crate) fn find(&self, item: &BodyItem<'_>) -> Result<Option<Value>, String> {
         Ok(self.first(item, Found::is_set)?.map(Found::into_json))
+    }
+
+    /// Passes each element of the list at these places to `visit`. Any other value is a list of one. Returns `false` if there is none.
+    pub(crate) fn for_each_element(
+        &self,
+        item: &BodyItem<'_>,
+        visit: &mut dyn FnMut(NodeRef<'_>),
+    ) -> Result<bool, String> {
+        let computed;
+        let list = match self.first(item, Found::is_set)? {
+            None => return Ok(false),
+            Some(Found::Part(part)) => part,
+            Some(other) => {
+                computed = Node::of(&other.into_json());
+                computed.get()
+            }
+        };
+        match list.elements() {
+            Some(elements) => elements.for_each(visit),
+            None => visit(list),
+        }
+        Ok(true)
     }
 
     /// The first place that has no value, or null.

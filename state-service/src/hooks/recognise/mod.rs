@@ -7,7 +7,7 @@ use super::{
     mapping::{
         ItemShape, Mapping,
         catalogue::Catalogue,
-        selectors::{BodyItem, ItemContext, Selectors, as_list},
+        selectors::{BodyItem, ItemContext, Selectors},
     },
     split::{
         document::{Node, NodeRef},
@@ -200,19 +200,14 @@ impl<'m> Unpacker<'m, '_> {
     /// Reads the items at the `places` of the key `items`.
     fn read_list(&mut self, places: &Selectors, whole: &BodyItem<'_>) {
         let has_events = self.mapping.is_some_and(Mapping::has_events);
-        match places.find(whole) {
-            Ok(Some(items)) => {
-                for item in as_list(&items) {
-                    // Only events need the hash.
-                    let text = if has_events {
-                        item.to_string()
-                    } else {
-                        String::new()
-                    };
-                    self.read_json(Node::of(item).get(), Origin::of(&text, 1));
-                }
-            }
-            Ok(None) => self.refuse(format!("the body has nothing at {places}")),
+        let found = places.for_each_element(whole, &mut |item| {
+            // Only events need the hash.
+            let text = has_events.then(|| item.to_json().to_string());
+            self.read_json(item, Origin::of(&text.unwrap_or_default(), 1));
+        });
+        match found {
+            Ok(true) => {}
+            Ok(false) => self.refuse(format!("the body has nothing at {places}")),
             Err(why) => self.refuse(why),
         }
     }
