@@ -170,16 +170,19 @@ impl TopicReader {
         topic: &str,
         positions: &Positions,
     ) -> anyhow::Result<Self> {
-        let mut reader = Self::connect(settings, topic)?;
+        Self::connect(settings, topic)?.follow(positions)
+    }
+
+    fn follow(mut self, positions: &Positions) -> anyhow::Result<Self> {
         let mut list = TopicPartitionList::new();
-        for partition in &reader.partitions {
+        for partition in &self.partitions {
             let start = positions.get(partition);
             let start = start.map_or(Offset::Beginning, |offset| Offset::Offset(*offset));
-            list.add_partition_offset(topic, *partition, start)?;
-            reader.first_ends.insert(*partition, None);
+            list.add_partition_offset(&self.topic, *partition, start)?;
+            self.first_ends.insert(*partition, None);
         }
-        reader.consumer.assign(&list)?;
-        Ok(reader)
+        self.consumer.assign(&list)?;
+        Ok(self)
     }
 
     /// Reads all records of `topic` that were written at `since_ms` (in ms since 1970) or later, and some earlier ones.
@@ -192,10 +195,20 @@ impl TopicReader {
         topic: &str,
         since_ms: i64,
     ) -> anyhow::Result<(Self, Positions)> {
-        let consumer: kafka::Consumer = kafka::create(settings)?;
+        let reader = Self::connect(settings, topic)?;
+        let positions = reader.positions_since(since_ms)?;
+        Ok((reader.follow(&positions)?, positions))
+    }
+
+    /// The positions at which [`Self::open_since`] would begin.
+    ///
+    /// # Errors
+    /// Kafka does not answer in time.
+    pub fn positions_since(&self, since_ms: i64) -> anyhow::Result<Positions> {
+        let (consumer, topic) = (&self.consumer, &self.topic);
         let mut times = TopicPartitionList::new();
-        for partition in partitions(consumer.client(), topic)? {
-            times.add_partition_offset(topic, partition, Offset::Offset(since_ms))?;
+        for partition in &self.partitions {
+            times.add_partition_offset(topic, *partition, Offset::Offset(since_ms))?;
         }
         let found = consumer.offsets_for_times(times, REQUEST_TIMEOUT);
         let found = found.with_context(|| format!("cannot find the last records of {topic}"))?;
@@ -212,7 +225,7 @@ impl TopicReader {
             };
             positions.insert(start.partition(), (offset - START_MARGIN).max(0));
         }
-        Ok((Self::open(settings, topic, &positions)?, positions))
+        Ok(positions)
     }
 
     /// Name of the topic.

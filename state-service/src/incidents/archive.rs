@@ -105,7 +105,8 @@ impl IncidentArchive {
         // At the end of a topic, the broker waits this long before it answers a fetch. Only that answer reports the end.
         settings.set("fetch.wait.max.ms", "10");
         tokio::task::block_in_place(|| {
-            let (topic, from) = TopicReader::open_since(&settings, &self.topic, since_ms)?;
+            let topic = TopicReader::connect(&settings, &self.topic)?;
+            let from = topic.positions_since(since_ms)?;
             let mut reader = ArchiveReader {
                 archive: self,
                 topic,
@@ -192,18 +193,22 @@ impl ArchiveReader<'_> {
         self.archive.index.read().spans(&self.from, until_ms)
     }
 
-    /// Passes the records of the incidents that began in `span` to `found`, if their id `is_wanted`.
+    /// Passes the records of the incidents that began in `span` to `found`, if their id and their undecoded value
+    /// are wanted.
     ///
     /// # Errors
     /// The schema registry does not answer, or the records cannot be read in time.
     pub(super) fn read(
         &mut self,
         span: &RangeInclusive<i64>,
-        is_wanted: impl Fn(&str) -> bool,
+        mut is_wanted: impl FnMut(&str, &[u8]) -> bool,
         mut found: impl FnMut(ArchiveEntry),
     ) -> anyhow::Result<()> {
-        let is_wanted =
-            |id: &str| began_ms(id).is_some_and(|ms| span.contains(&ms)) && is_wanted(id);
+        let mut is_wanted = |record: &TopicRecord| {
+            let id = incident_id(record).unwrap_or_default();
+            began_ms(id).is_some_and(|ms| span.contains(&ms))
+                && is_wanted(id, record.value.as_deref().unwrap_or_default())
+        };
         for (&partition, &from) in &self.from {
             let ranges = self.archive.index.read().offsets(partition, from, span);
             for offsets in ranges {
@@ -220,7 +225,7 @@ impl ArchiveReader<'_> {
                         ReadEvent::Nothing => continue,
                     };
                     if record.offset >= offsets.start
-                        && incident_id(&record).is_some_and(is_wanted)
+                        && is_wanted(&record)
                         && let Some(entry) =
                             Handle::current().block_on(self.archive.decode(&record))?
                     {

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use common::schema::{ObjectState, incident::began_ms};
 
-use crate::objects::{ObjectError, ObjectService, list::ListQuery};
+use crate::objects::{ObjectError, ObjectService, filter::IdFilter, list::ListQuery};
 
 pub(crate) mod archive;
 mod index;
@@ -17,7 +17,7 @@ pub(crate) mod selection;
 pub(crate) mod timeline;
 
 use archive::{ArchiveEntry, ArchiveReader, IncidentArchive};
-use selection::{IncidentPage, IncidentQuery, IncidentStatus, ListedIncident};
+use selection::{IncidentPage, IncidentQuery, IncidentStatus, ListedIncident, RecordFilter};
 use timeline::Timeline;
 
 /// How long the timeline of an incident that has ended waits for the state of its object.
@@ -54,8 +54,10 @@ impl IncidentService {
         let after_ms = selection.after.as_ref().map(|(began_ms, _)| *began_ms);
         let until_ms = after_ms.into_iter().chain(selection.until_ms).min();
         let object_id = selection.object_id.clone();
+        let ids = selection.ids.clone();
+        let mut records = RecordFilter::new(object_id.as_deref());
         let mut collector = selection.begin(now_ms);
-        self.visit_open(object_id.as_deref(), |open| collector.add_open(open))
+        self.visit_open(object_id.as_deref(), ids, |open| collector.add_open(open))
             .await?;
         if status != Some(IncidentStatus::Open) {
             let read = |archive: &mut ArchiveReader<'_>| {
@@ -65,7 +67,7 @@ impl IncidentService {
                             collector.read(*event);
                         }
                     };
-                    archive.read(&span, |_| true, collect)?;
+                    archive.read(&span, |id, value| records.has(id, value), collect)?;
                     if collector.has_read_since(*span.start()) {
                         break;
                     }
@@ -85,7 +87,7 @@ impl IncidentService {
             let mut entries = Vec::new();
             if let Ok(archive) = &self.archive {
                 let (span, found) = (began_ms..=began_ms, |entry| entries.push(entry));
-                let read = archive.open(began_ms, |it| it.read(&span, |key| key == id, found));
+                let read = archive.open(began_ms, |it| it.read(&span, |key, _| key == id, found));
                 read.await?;
             }
             anyhow::Ok(entries)
@@ -94,7 +96,7 @@ impl IncidentService {
         if !Timeline::has_end(&entries) {
             // Without a record, the object is unknown: the id has only its hash.
             let object_id = Timeline::object_id(&entries);
-            self.visit_open(object_id, |found| {
+            self.visit_open(object_id, IdFilter::default(), |found| {
                 if found.incident.id == id {
                     open = Some(found);
                 }
@@ -125,10 +127,11 @@ impl IncidentService {
             .map_err(|why| IncidentError::NoArchive(why.clone()))
     }
 
-    /// Passes the open incident of an object to `visit`; without an object, those of all objects.
+    /// Passes the open incident of an object to `visit`; without an object, those of all objects among `ids`.
     async fn visit_open(
         &self,
         object_id: Option<&str>,
+        ids: IdFilter,
         mut visit: impl FnMut(ListedIncident),
     ) -> Result<(), ObjectError> {
         if let Some(id) = object_id {
@@ -138,11 +141,15 @@ impl IncidentService {
         }
         let mut query = ListQuery {
             with_incident: true,
+            ids,
             ..ListQuery::default()
         };
         loop {
-            let page = self.objects.list(&query).await?;
-            let open = page.objects.into_iter().filter_map(listed);
+            let page = self.objects.open_incidents(&query).await?;
+            let open = page
+                .objects
+                .into_iter()
+                .filter_map(|one| ListedIncident::of(one.object_id, one.incident));
             open.for_each(&mut visit);
             query.after = page.next;
             if query.after.is_none() {
@@ -153,10 +160,7 @@ impl IncidentService {
 }
 
 fn listed(state: ObjectState) -> Option<ListedIncident> {
-    Some(ListedIncident {
-        incident: state.incident?,
-        object_id: state.object_id,
-    })
+    ListedIncident::of(state.object_id, state.incident)
 }
 
 #[cfg(test)]

@@ -184,7 +184,7 @@ impl IncidentService {
         let read = |archive: &mut ArchiveReader<'_>| {
             archive.read(
                 &(first_ms..=i64::MAX),
-                |id| incidents.contains_key(id),
+                |id, _| incidents.contains_key(id),
                 note,
             )
         };

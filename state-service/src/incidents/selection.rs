@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use common::schema::{Event, Incident, IncidentEvent, Phase};
+use memchr::memmem::Finder;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -18,6 +19,13 @@ pub(crate) struct ListedIncident {
 }
 
 impl ListedIncident {
+    pub(super) fn of(object_id: String, incident: Option<Incident>) -> Option<Self> {
+        Some(Self {
+            object_id,
+            incident: incident?,
+        })
+    }
+
     /// An incident that is not open, and whose last record is `event`. If that is not its end, the end is missing: the
     /// application was reset, or the archive could not be written then. The incident then has no time of its end.
     pub(super) fn over(event: IncidentEvent) -> Self {
@@ -98,6 +106,34 @@ impl IncidentQuery {
             without_end: HashMap::new(),
             found: BTreeMap::new(),
         }
+    }
+}
+
+/// Finds the records that can be about one object, without decoding them.
+pub(super) struct RecordFilter<'o> {
+    /// `None` for all objects.
+    object_id: Option<Finder<'o>>,
+    /// An incident can move to another object, so its later records count too.
+    incidents: HashSet<String>,
+}
+
+impl<'o> RecordFilter<'o> {
+    pub(super) fn new(object_id: Option<&'o str>) -> Self {
+        Self {
+            object_id: object_id.map(Finder::new),
+            incidents: HashSet::new(),
+        }
+    }
+
+    /// `value` is in Avro, which stores texts as they are.
+    pub(super) fn has(&mut self, incident_id: &str, value: &[u8]) -> bool {
+        let Some(object_id) = &self.object_id else {
+            return true;
+        };
+        if object_id.find(value).is_some() {
+            self.incidents.insert(incident_id.to_owned());
+        }
+        self.incidents.contains(incident_id)
     }
 }
 

@@ -1,7 +1,6 @@
 //! Selects objects by their ids or by a field, for all lists.
 
 use common::schema::{
-    ObjectState,
     field_filter::FieldFilter,
     pattern::{ObjectPatterns, host_of},
 };
@@ -81,25 +80,18 @@ impl StateFilter {
         self.0.is_some()
     }
 
-    pub(super) fn has(&self, state: &ObjectState) -> bool {
-        self.0.as_ref().is_none_or(|filter| {
-            let fields = state.fields.as_ref();
-            fields.is_some_and(|fields| filter.matches(fields))
-        })
-    }
-
-    /// Like [`Self::has`], for a stored row. It is decoded only if a filter is set. The error says why it is damaged.
+    /// A row is decoded only if a filter is set. The error says why it is damaged.
     pub(super) fn has_row(
         &self,
         scenario: &dyn AnyScenario,
         id: &str,
         row: &[u8],
     ) -> Result<bool, String> {
-        if !self.is_set() {
+        let Some(filter) = &self.0 else {
             return Ok(true);
-        }
-        let state = scenario.object_state(id, row)?;
-        Ok(state.is_some_and(|state| self.has(&state)))
+        };
+        let fields = scenario.field(id, row, &filter.name)?;
+        Ok(fields.is_some_and(|fields| filter.matches(&fields)))
     }
 
     /// The parameter of the same filter, for a request to another instance.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use common::{
     process::time::now_ms,
-    schema::{ObjectState, Severity, UNDETERMINED},
+    schema::{Incident, ObjectState, Severity, UNDETERMINED},
 };
 use engine::{
     runtime::{instance::query::LocalTask, store::IsMarked},
@@ -145,6 +145,19 @@ impl ListItem for ObjectState {
     }
 }
 
+/// The part of a state that a list of incidents needs. Other instances send the whole state.
+#[derive(Debug, Deserialize)]
+pub(crate) struct ObjectIncident {
+    pub(crate) object_id: String,
+    pub(crate) incident: Option<Incident>,
+}
+
+impl ListItem for ObjectIncident {
+    fn object_id(&self) -> &str {
+        &self.object_id
+    }
+}
+
 impl ListItem for Alarm {
     const PATH: &str = "/v1/alarms";
 
@@ -189,9 +202,9 @@ impl ObjectService {
             &self.cluster,
             query,
             Some(scenario.index(RowIndex::InTrouble)),
-            |id: &str, row: &[u8]| match scenario.alarm(id, row, now_ms)? {
-                Some(alarm) if query.field.has_row(&**scenario, id, row)? => Ok(Some(alarm)),
-                _ => Ok(None),
+            |id: &str, row: &[u8]| match query.field.has_row(&**scenario, id, row)? {
+                true => scenario.alarm(id, row, now_ms),
+                false => Ok(None),
             },
         )
         .await
@@ -206,9 +219,11 @@ impl ObjectService {
             query,
             Some(scenario.index(RowIndex::Routine)),
             |id: &str, row: &[u8]| match scenario.verdict(row) {
-                Some(verdict) if query.verdicts.has(verdict) => {
-                    let routine = scenario.routine(id, row, now_ms)?;
-                    Ok(routine.filter(|one| query.field.has(&one.state)))
+                Some(verdict)
+                    if query.verdicts.has(verdict)
+                        && query.field.has_row(&**scenario, id, row)? =>
+                {
+                    scenario.routine(id, row, now_ms)
                 }
                 _ => Ok(None),
             },
@@ -220,6 +235,22 @@ impl ObjectService {
             }
         }
         Ok(page)
+    }
+
+    /// A page of the objects with an open incident. `query` must be one [`ListQuery::with_incident`].
+    pub(crate) async fn open_incidents(
+        &self,
+        query: &ListQuery,
+    ) -> ObjectResult<Page<ObjectIncident>> {
+        let index = self.scenario.index(RowIndex::InTrouble);
+        collect(&self.cluster, query, Some(index), |id, row| {
+            let incident = self.scenario.incident(row)?;
+            Ok(incident.map(|incident| ObjectIncident {
+                object_id: id.to_owned(),
+                incident: Some(incident),
+            }))
+        })
+        .await
     }
 
     /// A page of states.
@@ -248,10 +279,11 @@ impl ObjectService {
             .verdict(row)
             .is_some_and(|verdict| query.verdicts.has(verdict))
             || query.with_incident && !has_incident(row)
+            || !query.field.has_row(&*self.scenario, id, row)?
         {
             Ok(None)
         } else {
-            Ok(self.state(id, row)?.filter(|state| query.field.has(state)))
+            self.state(id, row)
         }
     }
 }

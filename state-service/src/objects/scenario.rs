@@ -8,7 +8,9 @@ use std::{borrow::Cow, collections::BTreeMap};
 use common::{
     avro::Schema,
     process::{panics, time::now_ms},
-    schema::{CheckCodec, ObjectState, Severity, UNDETERMINED, Verdict as _, VoteValue as _},
+    schema::{
+        CheckCodec, Incident, ObjectState, Severity, UNDETERMINED, Verdict as _, VoteValue as _,
+    },
 };
 use engine::{
     runtime::store::{IdDigest, IsMarked, Store, StoreError},
@@ -90,6 +92,8 @@ pub(crate) trait AnyScenario: Send + Sync {
     fn verdict(&self, row: &[u8]) -> Option<&'static str>;
     fn state(&self, id: &str, row: &[u8]) -> RowResult<Option<ObjectState>>;
     fn object_state(&self, id: &str, row: &[u8]) -> RowResult<Option<ObjectState>>;
+    fn field(&self, id: &str, row: &[u8], name: &str) -> RowResult<Option<common::schema::Fields>>;
+    fn incident(&self, row: &[u8]) -> RowResult<Option<Incident>>;
     fn alarm(&self, id: &str, row: &[u8], now_ms: i64) -> RowResult<Option<Alarm>>;
     fn routine(&self, id: &str, row: &[u8], now_ms: i64) -> RowResult<Option<Routine>>;
     fn until_ms(&self, row: &[u8]) -> Option<i64>;
@@ -227,6 +231,14 @@ impl<S: Scenario> AnyScenario for TypedScenario<S> {
 
     fn object_state(&self, id: &str, row: &[u8]) -> RowResult<Option<ObjectState>> {
         view::state(&*self.0.scenario, &self.0.codecs, id, row, now_ms())
+    }
+
+    fn field(&self, id: &str, row: &[u8], name: &str) -> RowResult<Option<common::schema::Fields>> {
+        view::field(&*self.0.scenario, &self.0.codecs, id, row, name, now_ms())
+    }
+
+    fn incident(&self, row: &[u8]) -> RowResult<Option<Incident>> {
+        view::incident::<S>(row)
     }
 
     fn alarm(&self, id: &str, row: &[u8], now_ms: i64) -> RowResult<Option<Alarm>> {

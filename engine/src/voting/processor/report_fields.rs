@@ -21,8 +21,8 @@ use crate::voting::{
 const MAX_REPORTS: usize = 32;
 
 /// The fields that an object's reports give.
-struct FoundFields {
-    fields: Fields,
+pub(super) struct FoundFields {
+    pub(super) fields: Fields,
     /// Is a field missing that a report with an unknown schema may have?
     is_incomplete: bool,
 }
@@ -42,17 +42,21 @@ impl<S: Scenario> Codecs<S> {
     ) -> Explanation {
         let mut explanation = object.explain(self.judge(scenario), object_id, now_ms);
         if !scenario.report_fields().is_empty() {
-            let found = self.find_fields(scenario, object);
+            let found = self.find_fields(scenario, object, scenario.report_fields());
             explanation.lacks_fields = found.is_incomplete;
             explanation.fields = Some(found.fields).filter(|fields| !fields.is_empty());
         }
         explanation
     }
 
-    /// Takes each field from the first report that has it, or else from the open incident.
+    /// Takes each of these fields from the first report that has it, or else from the open incident.
     #[inline(never)]
-    fn find_fields(&self, scenario: &S, object: &Object<S>) -> FoundFields {
-        let names = scenario.report_fields();
+    pub(super) fn find_fields(
+        &self,
+        scenario: &S,
+        object: &Object<S>,
+        names: &[&str],
+    ) -> FoundFields {
         let mut values: Vec<Option<FieldValue>> = vec![None; names.len()];
         let mut has_unknown_schema = false;
         for vote in votes_by_relevance(scenario, object) {

@@ -5,8 +5,8 @@ use std::{borrow::Cow, collections::BTreeMap};
 use common::{
     avro::put::{self, Put},
     schema::{
-        Action, Basis, Cause, ObjectState, Override, PER_SECOND, Severity, UNDETERMINED,
-        Verdict as _, Vote,
+        Action, Basis, Cause, Fields, Incident, ObjectState, Override, PER_SECOND, Severity,
+        UNDETERMINED, Verdict as _, Vote,
     },
 };
 use schemars::JsonSchema;
@@ -101,6 +101,43 @@ pub fn stored_state<S: Scenario>(
     let object = Object::<S>::decode(row)?;
     let current = object.current.as_ref();
     Ok(current.map(|current| to_state(object_id, current, &object, &Explanation::default())))
+}
+
+/// Some fields of [`state`], among them the one with this `name` if the state has it. This decodes fewer reports.
+///
+/// # Errors
+/// One sentence that says what is wrong with the row.
+pub fn field<S: Scenario>(
+    scenario: &S,
+    codecs: &Codecs<S>,
+    object_id: &str,
+    row: &[u8],
+    name: &str,
+    now_ms: i64,
+) -> Result<Option<Fields>, String> {
+    let object = Object::<S>::decode(row)?;
+    Ok(match scenario.report_fields() {
+        _ if object.current.is_none() => None,
+        [] => codecs.explain(scenario, object_id, &object, now_ms).fields,
+        names if names.contains(&name) => {
+            Some(codecs.find_fields(scenario, &object, &[name]).fields)
+        }
+        _ => None,
+    })
+}
+
+/// The open incident of [`state`].
+///
+/// # Errors
+/// One sentence that says what is wrong with the row.
+pub fn incident<S: Scenario>(row: &[u8]) -> Result<Option<Incident>, String> {
+    if !has_incident(row) {
+        return Ok(None);
+    }
+    Ok(Object::<S>::decode(row)?
+        .incident
+        .take()
+        .map(|incident| *incident))
 }
 
 /// Like [`state`], for a decoded object.
