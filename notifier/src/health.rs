@@ -27,7 +27,6 @@ use common::{
     now_ms,
     process::{metrics::recorder, shutdown::Shutdown},
 };
-use itertools::Itertools as _;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::net::TcpListener;
@@ -46,9 +45,6 @@ mod channels;
 
 /// The active notifier counts as stuck if it has not been up to date with the states topic for this time.
 const MAX_READ_PAUSE: Duration = Duration::from_secs(5);
-
-/// Maximum number of ids in [`UnroutedAlarms`].
-const MAX_UNROUTED_IDS: usize = 100;
 
 /// A dependency that must work so that notices can be sent, with its position and its name on `/readyz`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,7 +70,7 @@ impl Component {
 }
 
 /// What the active notifier works on.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct LeaderLoad {
     /// The number of partitions of the states topic.
     pub partitions: usize,
@@ -84,19 +80,6 @@ pub(crate) struct LeaderLoad {
     pub unrouted: Option<UnroutedAlarms>,
     /// The ids of the open alarms that no recipient has accepted.
     pub undelivered: Vec<String>,
-}
-
-/// Summarises the alarms without a route; `None` without `ids`.
-pub(crate) fn unrouted_alarms<'a>(ids: impl Iterator<Item = &'a String>) -> Option<UnroutedAlarms> {
-    let ids = ids.collect_vec();
-    (!ids.is_empty()).then(|| UnroutedAlarms {
-        count: ids.len(),
-        objects: ids
-            .into_iter()
-            .k_smallest(MAX_UNROUTED_IDS)
-            .cloned()
-            .collect(),
-    })
 }
 
 /// For one application: the parts that do not work, and the notices that wait. Clones share their state.

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     delivery::senders::Senders,
-    health::{Component, LeaderLoad, unrouted_alarms},
+    health::{Component, LeaderLoad},
     policy::{
         JournalRow, NotificationPolicy,
         agents::AgentList,
@@ -73,6 +73,8 @@ pub(super) struct ActiveNotifier<'a> {
     routes: RoutesWatch,
     /// The number of partitions that the states topic had at the takeover.
     partitions: usize,
+    /// The last reported load, after the time since which the policy was quiet then.
+    load: (Option<i64>, LeaderLoad),
     feed: StatesFeed<'a>,
     comparison: Comparison<'a>,
     journal: Journal,
@@ -121,6 +123,7 @@ impl<'a> ActiveNotifier<'a> {
             policy,
             routes,
             partitions,
+            load: Default::default(),
             feed,
             comparison,
             journal: takeover.journal,
@@ -285,8 +288,12 @@ impl<'a> ActiveNotifier<'a> {
     }
 
     /// Updates the gauges and `/readyz`.
-    pub(super) fn report_load(&self) {
-        report_load(self.parts, &self.policy, self.partitions);
+    pub(super) fn report_load(&mut self) {
+        let quiet_since_ms = self.policy.quiet_since_ms(now_ms());
+        if quiet_since_ms.is_none() || quiet_since_ms != self.load.0 {
+            self.load = (quiet_since_ms, load_of(&self.policy, self.partitions));
+        }
+        self.parts.shared.health.set_load(Some(self.load.1.clone()));
     }
 
     /// From time to time, looks for new, cut and stalled partitions of the states topic. If the whole topic was
@@ -346,7 +353,10 @@ fn restore_policy(
 fn report_takeover(parts: &LeaderContext, policy: &NotificationPolicy, partitions: usize) {
     let incidents_open = policy.objects();
     tracing::info!(partitions, incidents_open, "partitions assigned");
-    report_load(parts, policy, partitions);
+    parts
+        .shared
+        .health
+        .set_load(Some(load_of(policy, partitions)));
     parts.shared.health.set_ok(Component::KAFKA);
 }
 
@@ -374,12 +384,12 @@ fn warn_of_missing_recipients(parts: &LeaderContext, names: &[String]) {
     }
 }
 
-fn report_load(parts: &LeaderContext, policy: &NotificationPolicy, partitions: usize) {
-    parts.shared.health.set_load(Some(LeaderLoad {
+fn load_of(policy: &NotificationPolicy, partitions: usize) -> LeaderLoad {
+    LeaderLoad {
         partitions,
         incidents: policy.objects(),
         waiting: policy.backlog(now_ms()).collect(),
-        unrouted: unrouted_alarms(policy.unrouted()),
+        unrouted: policy.unrouted(),
         undelivered: policy.undelivered(now_ms()).cloned().collect(),
-    }));
+    }
 }

@@ -133,7 +133,7 @@ impl NotificationPolicy {
         if !list.truncated && !list.partial {
             for known in self
                 .objects
-                .values()
+                .awake()
                 .filter_map(|o| o.tracked.subject.agent())
             {
                 if list.agents.iter().all(|a| a.agent_id != known.agent_id) {

@@ -151,7 +151,7 @@ impl NotificationPolicy {
     pub(super) fn resume_catch_up(&mut self, now_ms: i64) {
         let holds = self
             .objects
-            .values()
+            .awake()
             .filter_map(|object| object.tracked.hold);
         self.catch_up_end_ms = holds.map(|hold| now_ms + hold.quiet_ms()).max();
     }
@@ -162,7 +162,7 @@ impl NotificationPolicy {
             return;
         };
         let has_caught_up = end_ms <= now_ms;
-        for (object_id, object) in &mut self.objects {
+        for (object_id, object) in self.objects.awake_mut() {
             let has_ended = object.tracked.ended_ms().is_some();
             if object
                 .tracked

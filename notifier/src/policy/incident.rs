@@ -6,7 +6,7 @@
 use common::{
     now_ms,
     schema::{
-        Basis, Cause, Evidence, Fields, Incident, ObjectState, Phase, Severity, Silence, Taken,
+        Basis, Cause, Evidence, Fields, Incident, ObjectState, Phase, Severity, Taken,
         incident::{CALM_FOR_MS, IncidentInput, shortened},
     },
 };
@@ -170,12 +170,17 @@ impl TrackedIncident {
         shorten(&mut self.state);
     }
 
+    /// When the notifier ends the silence by its own clock.
+    pub(super) fn silence_end_ms(&self) -> Option<i64> {
+        let silence = self.state.silence.as_ref()?;
+        Some(silence.expires_at_ms.saturating_add(SILENCE_GRACE_MS))
+    }
+
     /// Removes a silence whose time has passed, unless the state may be a stage of a replay. Returns `true` if it did.
     pub(super) fn end_expired_silence(&mut self, now_ms: i64) -> bool {
-        let is_expired = |silence: &mut Silence| {
-            self.hold.is_none() && silence.expires_at_ms <= now_ms - SILENCE_GRACE_MS
-        };
-        let Some(silence) = self.state.silence.take_if(is_expired) else {
+        let is_expired =
+            self.hold.is_none() && self.silence_end_ms().is_some_and(|ms| ms <= now_ms);
+        let Some(silence) = self.state.silence.take_if(|_| is_expired) else {
             return false;
         };
         self.expired_silence_ms = Some(silence.expires_at_ms);

@@ -8,6 +8,8 @@
 //! | [`catch_up`] | Which objects are on hold, because the state service replays a backlog? |
 //! | [`reconcile`] | Where does the journal differ from the present alarms, and which state is right? |
 //! | [`subject`] | Is an incident about an object, an agent, an outage or a warning? |
+//! | [`objects`] | Which objects need attention soon? |
+//! | [`quiet`] | Until when can no notice become due? |
 //! | [`incident`] | What is the latest state of an object, and its incident? |
 //! | [`pending`] | What was a recipient last sent about the object, and which update does it still need? |
 //! | [`pager`] | Which event does a pager need about the object? |
@@ -26,7 +28,10 @@ use std::{
     sync::Arc,
 };
 
-use common::schema::{ObjectState, urls::has_query};
+use common::{
+    http::notices::UnroutedAlarms,
+    schema::{ObjectState, urls::has_query},
+};
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
@@ -34,9 +39,11 @@ pub(crate) mod agents;
 mod catch_up;
 pub(crate) mod incident;
 pub(crate) mod notice;
+mod objects;
 pub(crate) mod outage;
 mod pager;
 pub(crate) mod pending;
+mod quiet;
 mod reach;
 pub(crate) mod recipient;
 pub(crate) mod reconcile;
@@ -47,6 +54,7 @@ pub(crate) mod warning;
 
 use incident::{TrackedIncident, normal_state, worst};
 use notice::{AlertIdentity, MAX_REJECTIONS, Notice};
+use objects::Objects;
 use pending::{Delay, MissedIncidents, NotificationLogEntry, NotifyReason, Pending, RecipientCase};
 use recipient::{Delivery, Recipient};
 use reconcile::Reconciliation;
@@ -58,8 +66,10 @@ use crate::routing::{
     routes::Routes,
 };
 
-/// While nothing changes, the time between two scans for notices that are due. Each scan visits all open incidents.
+/// While nothing changes, the time between two scans for notices that are due. Each scan visits the objects that are awake.
 const SCAN_INTERVAL_MS: i64 = 200;
+/// Maximum number of ids in [`UnroutedAlarms`].
+const MAX_UNROUTED_IDS: usize = 100;
 
 /// Times between notices, in ms.
 #[derive(Debug, Clone, Copy, Default)]
@@ -273,19 +283,23 @@ pub(crate) enum JournalRow {
     Recipient(Address, Box<Recipient>),
 }
 
-type Objects = HashMap<String, Box<TrackedObject>>;
-
 /// For each recipient: its objects, each with what the recipient was last sent.
-fn by_recipient(
-    objects: &Objects,
-) -> BTreeMap<&Address, Vec<(&TrackedIncident, &NotificationLogEntry)>> {
-    let mut found: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for object in objects.values() {
+type ByRecipient<'o> = BTreeMap<&'o Address, Vec<(&'o TrackedIncident, &'o NotificationLogEntry)>>;
+
+fn by_recipient<'o>(
+    objects: impl Iterator<Item = (&'o String, &'o TrackedObject)>,
+) -> ByRecipient<'o> {
+    let mut found = ByRecipient::new();
+    for (_, object) in objects {
         for (to, known) in &object.told {
             found.entry(to).or_default().push((&object.tracked, known));
         }
     }
     found
+}
+
+fn updates_of(own: &[(&TrackedIncident, &NotificationLogEntry)]) -> Vec<Pending> {
+    own.iter().filter_map(|(_, known)| known.pending).collect()
 }
 
 /// The tracked objects and the state of all recipients. The journal stores both.
@@ -299,6 +313,8 @@ pub(crate) struct NotificationPolicy {
     changed_recipients: BTreeSet<Address>,
     /// The time of the last search for notices that are due, in ms since 1970.
     scanned_ms: Option<i64>,
+    /// See [`quiet`].
+    quiet_until_ms: i64,
     /// During a catch-up of the state service: when it counts as ended without further signs of it, in ms since 1970.
     catch_up_end_ms: Option<i64>,
     /// Has the state service ever said how far it is behind?
@@ -346,7 +362,7 @@ impl NotificationPolicy {
                 self.changed_recipients.insert(to.clone());
             }
         }
-        for (object_id, object) in &mut self.objects {
+        for (object_id, object) in self.objects.wake_all() {
             object.compare(&routes, self.timing);
             self.changed_objects.insert(object_id.clone());
         }
@@ -405,7 +421,7 @@ impl NotificationPolicy {
     /// if it is before the offset that the group has committed.
     pub(crate) fn past_state(&mut self, mut state: ObjectState, was_told: bool, now_ms: i64) {
         if Level::of(&state) != Level::Alarm {
-            return drop(self.objects.remove(&state.object_id));
+            return self.objects.remove(&state.object_id);
         }
         let began_ms = state.incident.as_ref().map(|incident| incident.began_ms);
         state.verdict_since_ms = began_ms.or(state.verdict_since_ms);
@@ -435,7 +451,7 @@ impl NotificationPolicy {
     /// At the first start, call this before [`Self::state`] for each state after the committed offset. If
     /// `state` ends an unknown alarm, that alarm was mailed, and compaction has removed its record.
     pub(crate) fn past_beginning(&mut self, state: &ObjectState, now_ms: i64) {
-        if !self.objects.contains_key(&state.object_id) {
+        if self.objects.get(&state.object_id).is_none() {
             let mut alarm = state.clone();
             if let Some(previous) = alarm.previous_verdict.take() {
                 alarm.verdict = previous;
@@ -470,7 +486,7 @@ impl NotificationPolicy {
     pub(crate) fn due(
         &mut self,
         now_ms: i64,
-        mut complete: impl FnMut(&Address, &mut Notice),
+        complete: impl FnMut(&Address, &mut Notice),
     ) -> Vec<(Arc<ContactPoint>, Notice)> {
         match self.scanned_ms.map(|scanned_ms| now_ms - scanned_ms) {
             // Stored times can be in the future if the clock was set back, or another machine has written the journal.
@@ -479,13 +495,31 @@ impl NotificationPolicy {
                 self.resume_catch_up(now_ms);
             }
             Some(0..SCAN_INTERVAL_MS) if !self.has_changed() => return Vec::new(),
+            Some(_) if self.quiet_since_ms(now_ms).is_some() => return Vec::new(),
             Some(_) => {}
         }
         self.scanned_ms = Some(now_ms);
+        let was_touched = self.objects.take_touched();
+        if self.objects.is_rest_over(now_ms) {
+            self.objects.wake_all();
+        }
         self.release_holds(now_ms);
         self.release_unconfirmed(now_ms);
         self.end_expired_silences(now_ms);
         self.forget_ended(now_ms);
+        self.give_up_outdated(now_ms);
+        self.write_notices(now_ms, complete);
+        self.rest(now_ms);
+        self.note_quiet(was_touched, now_ms);
+        let attempts = self.recipients.iter_mut().filter_map(|(to, recipient)| {
+            let notice = recipient.attempt(now_ms)?;
+            let to = self.routes.contact(to)?;
+            Some((Arc::clone(to), notice.with_secrets_of(to)))
+        });
+        attempts.collect()
+    }
+
+    fn give_up_outdated(&mut self, now_ms: i64) {
         let outdated = self
             .recipients
             .iter_mut()
@@ -493,30 +527,34 @@ impl NotificationPolicy {
         for (to, notice) in outdated.collect_vec() {
             self.learn(&to, &notice, Delivery::Unknown, now_ms);
         }
-        let mut all = by_recipient(&self.objects);
-        let mut notices = Vec::new();
+    }
+
+    /// Writes a new notice for each recipient whose time has come.
+    fn write_notices(&mut self, now_ms: i64, mut complete: impl FnMut(&Address, &mut Notice)) {
+        let mut awake = by_recipient(self.objects.awake_at(now_ms));
+        // Resting objects cause no notice, but a notice counts them, and may remind of them.
+        let mut resting = None;
         for (to, recipient) in &mut self.recipients {
-            let own = all.remove(to).unwrap_or_default();
             let timing = self.timing.of(recipient.kind);
-            let updates = own.iter().filter_map(|(_, known)| known.pending);
-            if let Some(select_content) =
-                recipient.select_content(&updates.collect_vec(), timing, now_ms)
-            {
-                let mut notice =
-                    Notice::write(to, own, select_content, &self.routes, timing, now_ms);
-                if recipient.kind != RecipientKind::Alertmanager {
-                    complete(to, &mut notice);
-                }
-                recipient.sending = Some(notice);
-                self.changed_recipients.insert(to.clone());
+            let mut own = awake.remove(to).unwrap_or_default();
+            if !recipient.needs_notice(&updates_of(&own), timing, now_ms) {
+                continue;
             }
-            if let Some(notice) = recipient.attempt(now_ms)
-                && let Some(to) = self.routes.contact(to)
-            {
-                notices.push((Arc::clone(to), notice.with_secrets_of(to)));
+            let resting = resting.get_or_insert_with(|| by_recipient(self.objects.resting()));
+            own.extend(resting.remove(to).into_iter().flatten());
+            let content = recipient.select_content(&updates_of(&own), timing, now_ms);
+            let mut notice = Notice::write(to, own, content, &self.routes, timing, now_ms);
+            if recipient.kind != RecipientKind::Alertmanager {
+                complete(to, &mut notice);
             }
+            recipient.sending = Some(notice);
+            self.changed_recipients.insert(to.clone());
         }
-        notices
+    }
+
+    fn rest(&mut self, now_ms: i64) {
+        let wake_ms = |object: &TrackedObject| object.wake_ms(&self.recipients, self.timing);
+        self.objects.rest(wake_ms, now_ms);
     }
 
     /// Takes the outcome of the notice that was written at `at_ms`.
@@ -584,7 +622,7 @@ impl NotificationPolicy {
 
     /// Ends the silences whose end the state service has not published in time, for example because it is down.
     fn end_expired_silences(&mut self, now_ms: i64) {
-        for (object_id, object) in &mut self.objects {
+        for (object_id, object) in self.objects.awake_mut() {
             if object.tracked.end_expired_silence(now_ms) {
                 object.compare(&self.routes, self.timing);
                 self.changed_objects.insert(object_id.clone());
@@ -594,7 +632,7 @@ impl NotificationPolicy {
 
     /// Forgets the objects without an open incident about which no recipient needs another notice.
     fn forget_ended(&mut self, now_ms: i64) {
-        let ended = self.objects.extract_if(|_, object| {
+        let ended = self.objects.awake_mut().extract_if(|_, object| {
             object.is_settled()
                 && object.tracked.hold.is_none()
                 && !object.tracked.is_open(&self.timing, now_ms)
@@ -610,7 +648,8 @@ impl NotificationPolicy {
     fn limit_times(&mut self, now_ms: i64) {
         let recipients = self.recipients.values_mut();
         let mut times = recipients.flat_map(Recipient::times).collect_vec();
-        for TrackedObject { tracked, told } in self.objects.values_mut().map(AsMut::as_mut) {
+        let objects = self.objects.wake_all().values_mut();
+        for TrackedObject { tracked, told } in objects.map(AsMut::as_mut) {
             times.extend([&mut tracked.started_ms, &mut tracked.changed_ms]);
             times.push(&mut tracked.unattended_ms);
             times.extend(tracked.hold.as_mut().map(|hold| &mut hold.since_ms));
@@ -635,7 +674,7 @@ impl NotificationPolicy {
         let objects = std::mem::take(&mut self.changed_objects).into_iter();
         let recipients = std::mem::take(&mut self.changed_recipients).into_iter();
         objects
-            .map(|id| JournalRow::Object(id.clone(), self.objects.get(&id).cloned()))
+            .map(|id| JournalRow::Object(id.clone(), self.objects.get(&id).cloned().map(Box::new)))
             .chain(
                 recipients.map(|to| {
                     JournalRow::Recipient(to.clone(), self.recipients[&to].clone().into())
@@ -659,20 +698,15 @@ impl NotificationPolicy {
         })
     }
 
-    /// Why a pending notification is not sent yet. This looks at all objects, so [`Self::explain`] leaves it to its caller.
+    /// Why a pending notification is not sent yet. This looks at many objects, so [`Self::explain`] leaves it to its caller.
     fn delay_of(&self, to: &Address, pending: Pending, now_ms: i64) -> Option<Delay> {
         match pending.due {
             Err(wait) => Some(wait),
             Ok(due_ms) if now_ms < due_ms => Some(Delay::TooEarly),
             Ok(_) => {
-                let own = by_recipient(&self.objects).remove(to)?;
-                let updates = own.iter().filter_map(|(_, known)| known.pending);
+                let own = by_recipient(self.objects.awake_at(now_ms)).remove(to)?;
                 let recipient = &self.recipients[to];
-                recipient.wait(
-                    &updates.collect_vec(),
-                    self.timing.of(recipient.kind),
-                    now_ms,
-                )
+                recipient.wait(&updates_of(&own), self.timing.of(recipient.kind), now_ms)
             }
         }
     }
@@ -680,19 +714,18 @@ impl NotificationPolicy {
     /// Does the object have an alarm of which no recipient was told or will be told?
     pub(crate) fn is_unrouted(&self, object_id: &str) -> bool {
         let object = self.objects.get(object_id);
-        object.is_some_and(|object| object.is_unrouted())
+        object.is_some_and(TrackedObject::is_unrouted)
     }
 
-    /// The ids of all objects that are [unrouted](Self::is_unrouted).
-    pub(crate) fn unrouted(&self) -> impl Iterator<Item = &String> {
-        let all = self.objects.iter();
-        all.filter(|(_, object)| object.tracked.subject.is_object() && object.is_unrouted())
-            .map(|(id, _)| id)
+    /// The objects that are [unrouted](Self::is_unrouted); `None` if there are none.
+    pub(crate) fn unrouted(&self) -> Option<UnroutedAlarms> {
+        let (count, objects) = self.objects.unrouted(MAX_UNROUTED_IDS);
+        (count > 0).then_some(UnroutedAlarms { count, objects })
     }
 
     /// For each recipient and change that it should know at `now_ms`, the time of the change in ms since 1970.
     pub(crate) fn backlog(&self, now_ms: i64) -> impl Iterator<Item = i64> {
-        self.objects.values().flat_map(move |object| {
+        self.objects.awake_at(now_ms).flat_map(move |(_, object)| {
             let updates = object.told.iter().filter_map(|(_, known)| known.pending);
             let due = updates
                 .filter(Pending::is_change)

@@ -53,7 +53,7 @@ impl NotificationPolicy {
     /// The ids of the open alarms that all their recipients have refused, or have failed to accept.
     pub(crate) fn undelivered(&self, now_ms: i64) -> impl Iterator<Item = &String> {
         self.objects
-            .iter()
+            .awake_at(now_ms)
             .filter(move |(_, object)| self.is_undelivered(object, now_ms))
             .map(|(id, _)| id)
     }

@@ -186,24 +186,66 @@ impl Recipient {
         pending.is_due(at_ms) && !(pending.reason == NotifyReason::Reminder && is_reminded)
     }
 
-    /// If a notice is to be written at `now_ms`, selects its content: all updates that are due, and the new alarms that
-    /// are about to be due. If one reminder is due, all reminders are included, provided that they fit beside the
-    /// changes.
+    /// All times with which [`Self::wait`] compares the clock, apart from those of the updates.
+    pub(super) fn deadlines(&self, timing: Timing) -> impl Iterator<Item = i64> {
+        let attempts = &self.attempts;
+        let past = self
+            .lately_ms
+            .iter()
+            .chain(&self.elsewhere_ms)
+            .chain(&self.reminded_ms);
+        let past = past
+            .chain(&attempts.due_since_ms)
+            .chain(&attempts.rejected_ms);
+        let periods = [
+            PAGER_PAUSE_MS,
+            RATE_WINDOW_MS,
+            timing.group_interval_ms,
+            timing.group_wait_ms.saturating_mul(MAX_GROUP_WAITS),
+            timing.repeat_ms,
+        ];
+        past.flat_map(move |at_ms| periods.map(|period_ms| at_ms.saturating_add(period_ms)))
+            .chain([attempts.update_ms, attempts.retry_ms])
+    }
+
+    /// From when `pending` can make a difference to [`Self::needs_notice`]. `None` if it always does.
+    pub(super) fn matters_from(&self, pending: &Pending, timing: Timing) -> Option<i64> {
+        if pending.was_rejected || pending.reason == NotifyReason::Paused {
+            return None;
+        }
+        let due_ms = pending.due.unwrap_or(i64::MAX);
+        Some(match (pending.reason, self.reminded_ms) {
+            (NotifyReason::Reminder, Some(at_ms)) => {
+                due_ms.max(at_ms.saturating_add(timing.repeat_ms))
+            }
+            _ => due_ms.saturating_sub(timing.group_wait_ms),
+        })
+    }
+
+    /// Is a notice to be written at `now_ms`? Also notes since when one is due.
+    pub(super) fn needs_notice(
+        &mut self,
+        updates: &[Pending],
+        timing: Timing,
+        now_ms: i64,
+    ) -> bool {
+        let since_ms = self.attempts.due_since_ms.or(Some(now_ms));
+        let has_due = self.sending.is_none()
+            && updates
+                .iter()
+                .any(|m| self.is_due(m, timing, now_ms) || m.reason == NotifyReason::Paused);
+        self.attempts.due_since_ms = since_ms.filter(|_| has_due);
+        self.wait(updates, timing, now_ms).is_none()
+    }
+
+    /// Selects the content of a notice: all updates that are due, and the new alarms that are about to be due. If one
+    /// reminder is due, all reminders are included, provided that they fit beside the changes.
     pub(super) fn select_content(
         &mut self,
         updates: &[Pending],
         timing: Timing,
         now_ms: i64,
-    ) -> Option<impl Fn(&Pending) -> bool + use<>> {
-        let since_ms = self.attempts.due_since_ms.or(Some(now_ms));
-        let has_due = self.sending.is_none()
-            && updates
-                .iter()
-                .any(|m| m.is_due(now_ms) || m.reason == NotifyReason::Paused);
-        self.attempts.due_since_ms = since_ms.filter(|_| has_due);
-        if self.wait(updates, timing, now_ms).is_some() {
-            return None;
-        }
+    ) -> impl Fn(&Pending) -> bool + use<> {
         self.attempts.due_since_ms = None;
         if let bad @ 1.. = bad(updates, now_ms).count() {
             self.last_bad = bad;
@@ -218,10 +260,10 @@ impl Recipient {
             .filter(|m| m.reason == NotifyReason::Reminder);
         let has_room = changes == 0 || changes + reminders.clone().count() <= MAX_LISTED;
         let reminds = has_room && reminders.any(|m| self.is_due(m, timing, now_ms));
-        Some(move |m: &Pending| {
+        move |m: &Pending| {
             is_selected_change(m, is_grouped, timing, now_ms)
                 || reminds && m.reason == NotifyReason::Reminder
-        })
+        }
     }
 
     /// Begins an attempt, if there is a notice to send. After an unknown outcome, it is the same one as before.

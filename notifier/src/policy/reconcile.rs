@@ -78,6 +78,10 @@ pub(super) struct Reconciliation {
 }
 
 impl Reconciliation {
+    pub(super) fn has_deadline(&self) -> bool {
+        self.alarm_deadline_ms.or(self.end_deadline_ms).is_some()
+    }
+
     pub(super) fn forget(&mut self, object_id: &str) {
         self.suspects.remove(object_id);
         self.corrections.remove(object_id);
@@ -156,7 +160,7 @@ impl NotificationPolicy {
         } else {
             0
         };
-        for object in self.objects.values_mut() {
+        for object in self.objects.wake_all().values_mut() {
             object.set_unconfirmed(
                 object.tracked.subject.is_object(),
                 &self.routes,
@@ -184,6 +188,7 @@ impl NotificationPolicy {
     fn confirm(&mut self, is_confirmed: impl Fn(&TrackedIncident) -> bool) {
         for object in self
             .objects
+            .awake_mut()
             .values_mut()
             .filter(|o| is_confirmed(&o.tracked))
         {
@@ -259,7 +264,7 @@ impl NotificationPolicy {
         now_ms: i64,
     ) -> BTreeSet<String> {
         let mut suspects = BTreeSet::new();
-        for (id, object) in &self.objects {
+        for (id, object) in self.objects.all() {
             let tracked = &object.tracked;
             let listed = list.remove(id);
             // In a storm, many objects change while the list is read. Asking for each of them would add to the load.

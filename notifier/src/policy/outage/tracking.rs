@@ -137,7 +137,7 @@ impl NotificationPolicy {
 
     /// Holds back the ends that `round` contradicts, and gives up those that are too old.
     pub(crate) fn probed(&mut self, round: &ProbeRound, now_ms: i64) {
-        self.objects.retain(|_, object| {
+        self.objects.awake_mut().retain(|_, object| {
             let Some(Outage {
                 scope,
                 ended_ms: Some(_),
@@ -159,7 +159,7 @@ impl NotificationPolicy {
         round: &ProbeRound,
         now_ms: i64,
     ) {
-        for object in self.objects.values_mut() {
+        for object in self.objects.awake_mut().values_mut() {
             let tracked = &mut object.tracked;
             let Some(outage) = tracked.subject.outage().filter(|one| one.is_open()) else {
                 continue;
@@ -182,10 +182,7 @@ impl NotificationPolicy {
 
     /// The outages that are open, or whose end is not delivered yet.
     pub(crate) fn unfinished_outages(&self) -> Vec<StoredOutage> {
-        let stored = self
-            .objects
-            .values()
-            .filter_map(|object| unfinished(object));
+        let stored = self.objects.awake().filter_map(unfinished);
         stored
             .sorted_by_key(|one| one.outage.scope.clone())
             .collect()

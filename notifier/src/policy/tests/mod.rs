@@ -20,6 +20,7 @@ mod pagers;
 mod reach;
 mod receivers;
 mod reconcile;
+mod rest;
 
 const SECOND: i64 = 1_000;
 const MINUTE: i64 = 60 * SECOND;
@@ -758,8 +759,9 @@ fn the_largest_rows_fit_into_a_record() {
         });
         world.policy.state(state, 0);
     }
-    let mut objects = world.policy.objects.values();
+    let mut objects = world.policy.objects.all().map(|(_, object)| object);
     assert!(objects.all(|object| object.tracked.state.votes[0].agent_id.capacity() < 10_000));
+    drop(objects);
     world.now_ms = 100 * SECOND;
     let notices = world.tick();
     let covered: Vec<usize> = notices.iter().map(|(_, n)| n.covers.len()).collect();

@@ -173,7 +173,7 @@ fn an_acknowledgement_reaches_the_pager_and_its_end_rings_again() {
         "10 trigger shop",
         "20 acknowledge shop",
         "100 trigger shop",
-        "100 resolve shop",
+        "101 resolve shop",
         "3700 repeat shop",
     ];
     assert_eq!(bench.events, expected);

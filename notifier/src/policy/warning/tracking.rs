@@ -106,7 +106,7 @@ impl NotificationPolicy {
         }
         let open_ids = open.iter().map(Warning::id).collect_vec();
         let mut ended = Vec::new();
-        self.objects.retain(|id, object| {
+        self.objects.awake_mut().retain(|id, object| {
             if object.tracked.subject.warning().is_none() || open_ids.contains(id) {
                 return true;
             }
@@ -159,7 +159,7 @@ impl NotificationPolicy {
     /// The open warnings about the application of `probe` that have recipients, none of which accepts them.
     fn undelivered_warnings(&self, probe: &ApplicationProbe, now_ms: i64) -> Vec<&Warning> {
         let mut found = Vec::new();
-        for object in self.objects.values().filter(|one| one.is_open_warning()) {
+        for object in self.objects.awake().filter(|one| one.is_open_warning()) {
             let Some(warning) = object.tracked.subject.warning() else {
                 continue;
             };
@@ -210,9 +210,9 @@ impl NotificationPolicy {
     pub(crate) fn open_warnings(&self) -> Vec<StoredWarning> {
         let open = self
             .objects
-            .values()
+            .awake()
             .filter(|object| object.is_open_warning());
-        open.filter_map(|object| stored(object))
+        open.filter_map(stored)
             .sorted_by_key(|one| one.warning.cause.clone())
             .collect()
     }
