@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use bench::lab::Lab;
 use bench::results::Results;
 use bench::run::Run;
-use bench::systems::streams;
+use bench::systems::{BEFORE, streams};
 use bench::work::{Work, check, requests, takeover, tune};
 use bench::{document, flame, targets};
 use clap::{Parser, Subcommand};
@@ -51,7 +51,7 @@ struct RunArgs {
     /// Only the measurements whose name has this text, such as "churn, shared-state"; repeatable
     #[arg(long = "match", value_name = "TEXT")]
     matching: Vec<String>,
-    /// The state service of an earlier release, to measure beside this one
+    /// The state service of an earlier release, to measure beside this one; its notifier must be in the same folder
     #[arg(long, value_name = "PROGRAM")]
     before: Option<PathBuf>,
     /// How often everything is measured; by default twice for fleet, drain, takeover and latency, and otherwise once
@@ -207,6 +207,9 @@ fn tell(results: &Results, folder: &Path) {
         println!("\n{work}\n{}", results.table(work).text());
     }
     println!("\n{}", targets::table(results).text());
+    if results.measurements.iter().any(|run| run.variant == BEFORE) {
+        println!("{}", targets::against_before(results).text());
+    }
     for failure in &results.failures {
         println!("{failure}");
     }

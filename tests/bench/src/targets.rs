@@ -5,15 +5,16 @@ use crate::report::{Spread, Table};
 use crate::results::Results;
 use crate::systems::{BEFORE, OURS, STREAMS, STREAMS_IN_MEMORY};
 use crate::work::logs::{cases, tools::DUCKDB};
-use crate::work::sizes::{LARGE_MIB, LARGEST_MIB, SMALL_MIB};
+use crate::work::sizes::{LARGE_MIB, LARGEST_MIB};
 use crate::work::{
     comparison, distance, drain, events, export, fleet, growth, idle, instructions, latency,
-    requests, restore, sensors, sizes, takeover,
+    notifier, posts, requests, restore, sensors, sizes, takeover, uneven,
 };
+
+const MAX_SHARE_OF_BEFORE: f64 = 1.05;
 
 const CPU: &str = "cpu_s_per_million";
 const WARM_CPU: &str = "warm_cpu_s_per_million";
-const BROKER_CPU: &str = "broker_cpu_s_per_million";
 
 /// What a measured number must fulfil.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -105,6 +106,12 @@ fn share(results: &Results, work: &str, case: &str, metric: &str) -> Option<f64>
     Some(of(OURS)? / of(BEFORE)?)
 }
 
+/// The CPU time of Kafka Streams in memory, divided by that of shared-state.
+fn lead(results: &Results, work: &str, case: &str) -> Option<f64> {
+    let of = |variant| results.median(work, case, variant, CPU);
+    Some(of(STREAMS_IN_MEMORY)? / of(OURS)?)
+}
+
 fn restored(results: &Results, metric: &str) -> Option<f64> {
     let case = restore::Store::None.case(restore::SIZES[1].1);
     times(results, "restore", &case, metric)
@@ -120,16 +127,72 @@ fn of_exports(results: &Results, metric: &str, number: fn(f64, f64) -> f64) -> O
     Some(export?.max(import?))
 }
 
-/// All targets, in the order in which a run prints them. The shares of the earlier release are set for `b7cfc858`, in
-/// `sizes` for `872a801a`, and in `events` and `logs` for `db503ccd`.
+/// All targets, in the order in which a run prints them. The shares of the earlier release are set for 0.9.
 pub const TARGETS: &[Target] = &[
     target(
-        "fleet-cpu",
-        "live fleet, reports per CPU second against Kafka Streams in memory",
-        Bound::AtLeast(2.5),
+        "fleet-one-lead",
+        "live fleet on one instance: CPU time of Kafka Streams in memory, as a multiple of ours",
+        Bound::AtLeast(2.0),
+        |r| lead(r, "fleet", fleet::ONE_EVEN),
+    ),
+    target(
+        "fleet-two-lead",
+        "the same on two instances with standbys",
+        Bound::AtLeast(2.0),
+        |r| lead(r, "fleet", fleet::TWO_EVEN),
+    ),
+    target(
+        "source-lead",
+        "the same for a source topic",
+        Bound::AtLeast(2.0),
+        |r| lead(r, "source", drain::FEW_FRESH),
+    ),
+    target(
+        "uneven-expiry-lead",
+        "the same for a mass expiry",
+        Bound::AtLeast(1.0),
+        |r| lead(r, "uneven", uneven::MASS_EXPIRY),
+    ),
+    target(
+        "posts-alertmanager",
+        "one report in a request, 32 connections: CPU time as a share of an Alertmanager",
+        Bound::AtMost(1.0),
         |r| {
-            let of = |variant| r.median("fleet", fleet::ONE_WAVES, variant, "reports_per_cpu_s");
-            Some(of(OURS)? / of(STREAMS_IN_MEMORY)?)
+            let of = |variant| r.median("posts", posts::SINGLE[2].name, variant, CPU);
+            Some(of(OURS)? / of(posts::ALERTMANAGER)?)
+        },
+    ),
+    target(
+        "posts-32-before",
+        "the same as a share of the earlier release",
+        Bound::AtMost(0.6),
+        |r| share(r, "posts", posts::SINGLE[2].name, CPU),
+    ),
+    target(
+        "posts-4-before",
+        "the same with 4 connections",
+        Bound::AtMost(0.75),
+        |r| share(r, "posts", posts::SINGLE[1].name, CPU),
+    ),
+    target(
+        "posts-1-before",
+        "the same with 1 connection",
+        Bound::AtMost(0.6),
+        |r| share(r, "posts", posts::SINGLE[0].name, CPU),
+    ),
+    target(
+        "posts-responses-before",
+        "responses on that connection, as a multiple of the earlier release",
+        Bound::AtLeast(4.0),
+        |r| share(r, "posts", posts::SINGLE[0].name, "requests_per_s"),
+    ),
+    target(
+        "notifier-idle",
+        "CPU time of an idle notifier with 50,000 open alarms, as a multiple of that with 500",
+        Bound::AtMost(1.5),
+        |r| {
+            let of = |(case, _)| r.median("notifier", case, notifier::NAME, "core_percent");
+            Some(of(notifier::IDLE[1])? / of(notifier::IDLE[0])?)
         },
     ),
     target(
@@ -279,7 +342,7 @@ pub const TARGETS: &[Target] = &[
         "uneven-write-ms",
         "slowest write during a mass expiry, in ms",
         Bound::Below(200.0),
-        |r| r.median("uneven", "mass expiry", OURS, "slowest_write_ms"),
+        |r| r.median("uneven", uneven::MASS_EXPIRY, OURS, "slowest_write_ms"),
     ),
     target(
         "distance-write",
@@ -313,99 +376,6 @@ pub const TARGETS: &[Target] = &[
             let of = |variant| of_sensors(r, variant, "peak_rss_mib");
             Some(of(OURS)? / of(smallest_fast_heap(r)?)?)
         },
-    ),
-    target(
-        "fleet-cpu-before",
-        "CPU of the fleet, as a share of the earlier release",
-        Bound::AtMost(0.65),
-        |r| share(r, "fleet", fleet::ONE_WAVES, CPU),
-    ),
-    target(
-        "fleet-broker-before",
-        "the same for the broker",
-        Bound::AtMost(0.65),
-        |r| share(r, "fleet", fleet::ONE_WAVES, BROKER_CPU),
-    ),
-    target(
-        "fleet-even-cpu-before",
-        "CPU of the fleet with even transitions, as a share of the earlier release",
-        Bound::AtMost(0.8),
-        |r| share(r, "fleet", fleet::ONE_EVEN, CPU),
-    ),
-    target(
-        "fleet-even-broker-before",
-        "the same for the broker",
-        Bound::AtMost(0.8),
-        |r| share(r, "fleet", fleet::ONE_EVEN, BROKER_CPU),
-    ),
-    target(
-        "fleet-two-cpu-before",
-        "CPU of the fleet on two instances, as a share of the earlier release",
-        Bound::AtMost(0.55),
-        |r| share(r, "fleet", fleet::TWO_WAVES, CPU),
-    ),
-    target(
-        "fleet-two-broker-before",
-        "the same for the broker",
-        Bound::AtMost(0.65),
-        |r| share(r, "fleet", fleet::TWO_WAVES, BROKER_CPU),
-    ),
-    target(
-        "fleet-small-cpu-before",
-        "CPU of a small site, as a share of the earlier release",
-        Bound::AtMost(0.5),
-        |r| share(r, "fleet", fleet::SMALL, CPU),
-    ),
-    target(
-        "fleet-small-broker-before",
-        "the same for the broker",
-        Bound::AtMost(0.6),
-        |r| share(r, "fleet", fleet::SMALL, BROKER_CPU),
-    ),
-    target(
-        "drain-100k-cpu-before",
-        "CPU of a drain of 100,000 objects, as a share of the earlier release",
-        Bound::AtMost(1.0),
-        |r| share(r, "drain", drain::FEW_FRESH, CPU),
-    ),
-    target(
-        "drain-100k-wall-before",
-        "the same for the wall time",
-        Bound::AtMost(1.0),
-        |r| share(r, "drain", drain::FEW_FRESH, "reports_per_s").map(f64::recip),
-    ),
-    target(
-        "drain-2m-cpu-before",
-        "CPU of a drain of 2,000,000 objects, as a share of the earlier release",
-        Bound::AtMost(1.0),
-        |r| share(r, "drain", drain::MANY_FRESH, CPU),
-    ),
-    target(
-        "drain-2m-wall-before",
-        "the same for the wall time",
-        Bound::AtMost(1.0),
-        |r| share(r, "drain", drain::MANY_FRESH, "reports_per_s").map(f64::recip),
-    ),
-    target(
-        "takeover-before",
-        "time until a report shows after a takeover, as a share of the earlier release",
-        Bound::AtMost(1.0),
-        |r| {
-            let of = |variant: &str| r.median("takeover", takeover::CASE, variant, "not_shown_ms");
-            Some(of(takeover::OURS)? / of(&takeover::OURS.replace(OURS, BEFORE))?)
-        },
-    ),
-    target(
-        "idle-cpu-before",
-        "CPU of an idle instance, as a share of the earlier release",
-        Bound::AtMost(1.0),
-        |r| share(r, "idle", idle::CASE, "core_percent"),
-    ),
-    target(
-        "idle-broker-before",
-        "the same for the broker",
-        Bound::AtMost(1.0),
-        |r| share(r, "idle", idle::CASE, "broker_core_percent"),
     ),
     target(
         "comparison-memory",
@@ -445,36 +415,6 @@ pub const TARGETS: &[Target] = &[
         |r| of_events(r, "peak_rss_mib"),
     ),
     target(
-        "events-before",
-        "instructions for an event of a storm at 2 edges, as a share of the earlier release",
-        Bound::AtMost(0.75),
-        |r| share(r, "events", events::STORMS[0].1, instructions::METRIC),
-    ),
-    target(
-        "logs-modsecurity-before",
-        "instructions for a line of ModSecurity in a backtest, as a share of the earlier release",
-        Bound::AtMost(0.55),
-        |r| share(r, "logs", cases::MODSECURITY, instructions::METRIC),
-    ),
-    target(
-        "logs-sites-before",
-        "the same with 10,000 sites",
-        Bound::AtMost(0.75),
-        |r| share(r, "logs", cases::MANY_SITES, instructions::METRIC),
-    ),
-    target(
-        "logs-aws-before",
-        "the same for AWS WAF",
-        Bound::AtMost(0.5),
-        |r| share(r, "logs", cases::AWS_WAF, instructions::METRIC),
-    ),
-    target(
-        "logs-cloudflare-before",
-        "the same for Cloudflare",
-        Bound::AtMost(0.5),
-        |r| share(r, "logs", cases::CLOUDFLARE, instructions::METRIC),
-    ),
-    target(
         "logs-edges",
         "instructions for a line with 64 edges, as a multiple of 2 edges",
         Bound::AtMost(2.0),
@@ -509,48 +449,6 @@ pub const TARGETS: &[Target] = &[
         |r| of_logs(r, cases::LONG_ACCESS, cases::ACCESS, "peak_rss_mib"),
     ),
     target(
-        "sizes-200k-before",
-        "CPU of a fleet of 200,000 objects, as a share of the earlier release",
-        Bound::AtMost(1.0),
-        |r| fleet_share(r, sizes::SMALL, CPU, [SMALL_MIB; 2]),
-    ),
-    target(
-        "sizes-400k-before",
-        "the same with 400,000",
-        Bound::AtMost(0.9),
-        |r| fleet_share(r, sizes::MEDIUM, CPU, [SMALL_MIB; 2]),
-    ),
-    target(
-        "sizes-standbys-before",
-        "the same on two instances",
-        Bound::AtMost(1.0),
-        |r| fleet_share(r, sizes::STANDBYS, CPU, [SMALL_MIB; 2]),
-    ),
-    target(
-        "sizes-2m-before",
-        "the same with 2,000,000 in 1,280 MiB, against 576",
-        Bound::AtMost(0.65),
-        |r| fleet_share(r, sizes::LARGE, CPU, [LARGE_MIB, SMALL_MIB]),
-    ),
-    target(
-        "sizes-4m-before",
-        "the same with 4,000,000, both in 2,048 MiB",
-        Bound::AtMost(0.75),
-        |r| fleet_share(r, sizes::LARGEST, CPU, [LARGEST_MIB; 2]),
-    ),
-    target(
-        "sizes-backlog-100k-before",
-        "the same for a backlog of 100,000 objects",
-        Bound::AtMost(1.05),
-        |r| share(r, "sizes", sizes::BACKLOGS[0].0, CPU),
-    ),
-    target(
-        "sizes-backlog-2m-before",
-        "the same for a backlog of 2,000,000 objects",
-        Bound::AtMost(1.05),
-        |r| share(r, "sizes", sizes::BACKLOGS[1].0, CPU),
-    ),
-    target(
         "sizes-2m-peer",
         "CPU of a fleet of 2,000,000 objects against Kafka Streams in memory, without its compiler",
         Bound::Below(1.0),
@@ -562,24 +460,7 @@ pub const TARGETS: &[Target] = &[
         Bound::Below(1.0),
         |r| fleet_against_peer(r, sizes::LARGEST, LARGEST_MIB),
     ),
-    target(
-        "sizes-kill",
-        "start of 2,000,000 objects after a kill, as a multiple of the earlier release in 576 MiB",
-        Bound::AtMost(2.0),
-        |r| fleet_share(r, sizes::LARGE, "after_kill_s", [LARGE_MIB, SMALL_MIB]),
-    ),
 ];
-
-/// shared-state, divided by the earlier release. Each has its own `--memory-mb`.
-fn fleet_share(
-    results: &Results,
-    case: &str,
-    metric: &str,
-    [ours_mib, before_mib]: [u32; 2],
-) -> Option<f64> {
-    let of = |system, mib| results.median("sizes", case, &sizes::name_in(system, mib), metric);
-    Some(of(OURS, ours_mib)? / of(BEFORE, before_mib)?)
-}
 
 fn fleet_against_peer(results: &Results, case: &str, memory_mib: u32) -> Option<f64> {
     let ours = results.median("sizes", case, &sizes::name_in(OURS, memory_mib), CPU)?;
@@ -650,6 +531,28 @@ pub fn table(results: &Results) -> Table {
     table
 }
 
+/// For each row that the earlier release has too, the share of its CPU time. It should be at most 1.05.
+#[must_use]
+pub fn against_before(results: &Results) -> Table {
+    let mut table = Table::new(&["work", "case", "CPU time against the earlier release", ""]);
+    for work in &results.works {
+        for case in results.cases(work) {
+            let rounds = results.each_round();
+            let Some(shares) = Spread::of(rounds.filter_map(|r| share(&r, work, case, CPU))) else {
+                continue;
+            };
+            let is_slower = shares.median > MAX_SHARE_OF_BEFORE;
+            let remark = if is_slower { "**slower**" } else { "" };
+            table.row(
+                [work, case, &shares.show(2), remark]
+                    .map(str::to_owned)
+                    .to_vec(),
+            );
+        }
+    }
+    table
+}
+
 /// For each target that was requested, a line `ratio ID NUMBER` that other programs can read. The number is `nan` if
 /// the measurement failed.
 #[must_use]
@@ -674,12 +577,9 @@ mod tests {
             ("reports_per_cpu_s", 100.0),
             ("warm_cpu_s_per_million", 5.5),
         ];
-        let before = [("cpu_s_per_million", 2.0)];
         let results = sample(&[
             ("drain", drain::FEW, OURS, &fast),
             ("drain", drain::FEW, STREAMS, &slow),
-            ("drain", drain::FEW_FRESH, OURS, &fast),
-            ("drain", drain::FEW_FRESH, BEFORE, &before),
         ]);
         let lines = lines(&results);
         assert_eq!(
@@ -693,10 +593,6 @@ mod tests {
                 "ratio drain-100k-wall nan",
                 "ratio drain-peak-rss nan",
                 "ratio drain-broker-cpu nan",
-                "ratio drain-100k-cpu-before 0.500",
-                "ratio drain-100k-wall-before nan",
-                "ratio drain-2m-cpu-before nan",
-                "ratio drain-2m-wall-before nan",
             ]
         );
         let text = table(&results).text();
@@ -720,7 +616,8 @@ mod tests {
                 .measurements
                 .extend(ran.map(|run| Measurement { round, ..run }));
         }
-        let numbers = TARGETS[1].numbers(&results).unwrap();
+        let target = TARGETS.iter().find(|target| target.id == "drain-100k-cpu");
+        let numbers = target.unwrap().numbers(&results).unwrap();
         assert_eq!(numbers.show(1), "6.0 / 8.0 / 10.0");
     }
 
@@ -740,6 +637,19 @@ mod tests {
                 format!("ratio sensors-memory {memory}"),
             ];
             assert_eq!(lines(&results), expected);
+        }
+    }
+
+    #[test]
+    fn a_row_that_is_slower_than_the_earlier_release_is_marked() {
+        for (ours, is_slower) in [(2.08, false), (2.12, true)] {
+            let results = sample(&[
+                ("drain", drain::FEW, OURS, &[(CPU, ours)]),
+                ("drain", drain::FEW, BEFORE, &[(CPU, 2.0)]),
+            ]);
+            let text = against_before(&results).text();
+            assert!(text.contains(drain::FEW), "{text}");
+            assert_eq!(text.contains("slower"), is_slower, "{text}");
         }
     }
 

@@ -22,7 +22,7 @@ pub(crate) fn start(
 }
 
 /// Number of records that the service has processed so far. The last ones may not be committed yet.
-pub(super) async fn processed(service: &Service) -> Result<u64> {
+pub(crate) async fn processed(service: &Service) -> Result<u64> {
     let metrics = service.metrics().await?;
     // The conversion is safe, because the metric is a counter.
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]

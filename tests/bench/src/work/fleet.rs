@@ -8,19 +8,15 @@ use crate::traffic::{Attacks, Keys};
 
 /// Name of the main case: two instances with standbys, and transitions that are spread evenly.
 pub const TWO_EVEN: &str = "two instances, even";
-/// Name of the case with two instances, and transitions once a minute.
-pub const TWO_WAVES: &str = "two instances, waves";
 /// Name of the case with one instance, and transitions that are spread evenly.
 pub const ONE_EVEN: &str = "one instance, even";
-/// Name of the case with one instance, and transitions once a minute.
-pub const ONE_WAVES: &str = "one instance, waves";
 /// Name of the case with 200 reports a second.
 pub const SMALL: &str = "small site";
 
 /// Expected duration of all cases for one release of shared-state, in seconds.
-pub(crate) const OUR_SECONDS: f64 = 5.0 * live::OUR_SECONDS;
+pub(crate) const OUR_SECONDS: f64 = 3.0 * live::OUR_SECONDS;
 /// Expected duration of a round, in seconds.
-pub(crate) const SECONDS: f64 = OUR_SECONDS + 6.0 * live::PEER_SECONDS;
+pub(crate) const SECONDS: f64 = OUR_SECONDS + 4.0 * live::PEER_SECONDS;
 
 /// Measures all cases.
 ///
@@ -28,13 +24,11 @@ pub(crate) const SECONDS: f64 = OUR_SECONDS + 6.0 * live::PEER_SECONDS;
 /// The results cannot be written.
 pub async fn run(run: &mut Run<'_>) -> Result<()> {
     let (objects, rate) = (run.scaled(200_000), run.scaled(31_000));
-    let fleet = |attacks, instances| LiveLoad::new(Keys::Fleet(objects), rate, attacks, instances);
     let even = Attacks::Even(60);
+    let fleet = |instances| LiveLoad::new(Keys::Fleet(objects), rate, even, instances);
     let cases = [
-        (TWO_EVEN, fleet(even, 2)),
-        (TWO_WAVES, fleet(Attacks::Waves, 2)),
-        (ONE_EVEN, fleet(even, 1)),
-        (ONE_WAVES, fleet(Attacks::Waves, 1)),
+        (TWO_EVEN, fleet(2)),
+        (ONE_EVEN, fleet(1)),
         (SMALL, LiveLoad::new(Keys::Fleet(1_300), 200, even, 1)),
     ];
     live::warm_broker(run).await;

@@ -17,6 +17,7 @@ pub mod list;
 mod live;
 pub mod logs;
 pub mod notifier;
+pub mod posts;
 pub mod requests;
 pub mod restore;
 pub mod sensors;
@@ -42,6 +43,8 @@ pub enum Work {
     Uneven,
     /// A backlog of reports is worked off
     Drain,
+    /// A backlog in an existing topic with other keys is worked off
+    Source,
     /// Nothing to do
     Idle,
     /// An instance starts with nothing, with an older store, with its own
@@ -56,6 +59,8 @@ pub enum Work {
     Latency,
     /// Mails go out
     Notifier,
+    /// Monitors send reports by HTTP in small requests, beside an Alertmanager
+    Posts,
     /// Requests to the API
     Requests,
     /// Firewalls fetch the list of bans
@@ -76,16 +81,15 @@ pub enum Work {
     Sizes,
     /// A large partition is compared with the states topic, in little memory; not part of a whole run
     Comparison,
-    /// A backlog in an existing topic with other keys is worked off; not part of a whole run
-    Source,
 }
 
 impl Work {
     /// The kinds of work in a whole run, in the order in which they are measured.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 16] = [
         Self::Fleet,
         Self::Uneven,
         Self::Drain,
+        Self::Source,
         Self::Idle,
         Self::Restore,
         Self::Takeover,
@@ -93,6 +97,7 @@ impl Work {
         Self::Growth,
         Self::Latency,
         Self::Notifier,
+        Self::Posts,
         Self::Requests,
         Self::List,
         Self::Backtest,
@@ -113,6 +118,7 @@ impl Work {
             Self::Distance => "distance",
             Self::Growth => "growth",
             Self::Notifier => "notifier",
+            Self::Posts => "posts",
             Self::Requests => "requests",
             Self::List => "list",
             Self::Backtest => "backtest",
@@ -150,6 +156,7 @@ impl Work {
             Self::Distance => (0.0, distance::SECONDS),
             Self::Growth => (0.0, growth::SECONDS),
             Self::Notifier => (0.0, notifier::SECONDS),
+            Self::Posts => posts::SECONDS,
             Self::Requests => (0.0, requests::SECONDS),
             Self::List => (0.0, list::SECONDS),
             Self::Backtest => backtest::SECONDS,
@@ -165,15 +172,16 @@ impl Work {
         let before = match self {
             _ if !has_before => 0.0,
             Self::Fleet => fleet::OUR_SECONDS,
-            Self::Drain => 40.0,
+            Self::Drain | Self::Source => 40.0,
+            Self::Notifier => notifier::IDLE_SECONDS,
             Self::Takeover | Self::Events | Self::Logs => round / 3.0,
-            Self::Uneven | Self::Idle | Self::Latency | Self::Growth => round / 2.0,
+            Self::Uneven | Self::Idle | Self::Latency | Self::Growth | Self::Posts => round / 2.0,
             Self::Restore | Self::Distance | Self::Requests | Self::Export | Self::Silences => {
                 round
             }
             Self::Sizes => sizes::OUR_SECONDS,
             Self::Comparison => once + round,
-            Self::Notifier | Self::List | Self::Backtest | Self::Sensors | Self::Source => 0.0,
+            Self::List | Self::Backtest | Self::Sensors => 0.0,
         };
         once + (round + before) * rounds as f64
     }
@@ -194,6 +202,7 @@ impl Work {
             Self::Distance => distance::run(run).await,
             Self::Growth => growth::run(run).await,
             Self::Notifier => notifier::run(run).await,
+            Self::Posts => posts::run(run).await,
             Self::Requests => requests::run(run).await,
             Self::List => list::run(run).await,
             Self::Backtest => backtest::run(run).await,

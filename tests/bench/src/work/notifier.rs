@@ -1,6 +1,7 @@
-//! Measures the notifier: the time from a report to its mail, the number of mails per second, and the memory for open
-//! incidents.
+//! Measures the notifier: the time from a report to its mail, the number of mails per second, and the memory and
+//! the CPU time for open incidents.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -9,14 +10,18 @@ use common::schema::{STATE, SiteAttackReport, SiteAttackVerdict};
 use e2e::{Application, Service, eventually, published, until};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use test_servers::{Answer, MailCatcher, MailOptions};
+use tokio::task::block_in_place;
 
+use crate::input::Sender;
 use crate::lab::Lab;
 use crate::machine::Usage;
 use crate::results::Values;
 use crate::run::Run;
-use crate::systems::{System, Variant};
+use crate::systems::{System, Variant, ours};
 use crate::topic;
 
+/// Name of the notifier in results.
+pub const NAME: &str = "notifier";
 /// Name of a case in results: the time from a report until the mail server has accepted the mail.
 const LATENCY: &str = "report to mail";
 /// Name of a case in results: the number of mails per second, if there are many recipients and the mail server answers
@@ -25,23 +30,34 @@ const SLOW: &str = "a server that answers after 50 ms";
 /// Name of a case in results: the memory of a notifier that must remember many incidents.
 const MEMORY: &str = "100,000 open incidents";
 
+/// Names of the cases in which nothing happens, each with the number of its open alarms.
+pub const IDLE: [(&str, u64); 2] = [
+    ("idle, 500 open alarms", 500),
+    ("idle, 50,000 open alarms", 50_000),
+];
+/// Contains one comparison with the alarms of the state service.
+const IDLE_TIME: Duration = Duration::from_secs(30);
+
 const ATTACKS: usize = 100;
 const RECIPIENTS: usize = 400;
 const INCIDENTS: u64 = 100_000;
 const TIMEOUT: Duration = Duration::from_mins(3);
 
+const STEP_SECONDS: f64 = 30.0;
+/// Expected duration of the idle cases in seconds.
+pub(crate) const IDLE_SECONDS: f64 = 100.0;
 /// Expected duration of a round in seconds.
-pub(crate) const SECONDS: f64 = 90.0;
+pub(crate) const SECONDS: f64 = 3.0 * STEP_SECONDS + IDLE_SECONDS;
 
 /// Measures the notifier in all cases.
 ///
 /// # Errors
 /// The results cannot be written.
 pub async fn run(run: &mut Run<'_>) -> Result<()> {
-    let variant = Variant::new("notifier", System::Ours, &[]);
+    let variant = Variant::new(NAME, System::Ours, &[]);
     let incidents = run.scaled(INCIDENTS);
     for round in 1..=run.rounds {
-        let seconds = SECONDS / 3.0;
+        let seconds = STEP_SECONDS;
         let lab = run.lab;
         run.step(
             ("notifier", LATENCY, round),
@@ -55,6 +71,14 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
         let memory = memory(lab, incidents);
         run.step(("notifier", MEMORY, round), &variant, seconds, memory)
             .await?;
+        for (case, alarms) in IDLE {
+            for variant in run.in_turns(&variant, round) {
+                let measuring = idle(lab, &variant, run.scaled(alarms));
+                let at = ("notifier", case, round);
+                run.step(at, &variant, IDLE_SECONDS / 2.0, measuring)
+                    .await?;
+            }
+        }
     }
     Ok(())
 }
@@ -148,6 +172,18 @@ async fn memory(lab: &Lab, incidents: u64) -> Result<Values> {
         .await?;
     let catcher = MailCatcher::start(MailOptions::default()).await?;
     let notifier = notifier(&app, &catcher, 1).await?;
+    all_told(&notifier, incidents).await?;
+    let usage = Usage::of(notifier.pid().context("the notifier has ended")?)?;
+    topic::delete_all(&app).await?;
+    let values = [
+        ("steady_rss_mib", usage.rss_mib as f64),
+        ("peak_rss_mib", usage.peak_rss_mib as f64),
+    ];
+    Ok(values.map(|(id, value)| (id.to_owned(), value)).into())
+}
+
+/// Waits until the notifier has this number of incidents, and no notice waits.
+async fn all_told(notifier: &Service, incidents: u64) -> Result<()> {
     let told = async || {
         let metrics = notifier.metrics().await?;
         let (open, waiting) = (
@@ -160,12 +196,36 @@ async fn memory(lab: &Lab, incidents: u64) -> Result<Values> {
         );
         Ok(())
     };
-    eventually("all incidents are told", TIMEOUT, told).await?;
-    let usage = Usage::of(notifier.pid().context("the notifier has ended")?)?;
-    topic::delete_all(&app).await?;
+    eventually("all incidents are told", TIMEOUT, told).await
+}
+
+/// Measures the notifier beside the state service of `variant`, after it has told of all alarms.
+async fn idle(lab: &Lab, variant: &Variant, alarms: u64) -> Result<Values> {
+    let app = lab.application("notifier")?;
+    let service = ours::start(&app, "a", variant, &[("quorum", "1"), ("freshness", "24h")])?;
+    service.ready().await?;
+    let catcher = MailCatcher::start(MailOptions::default()).await?;
+    let program = Path::new(variant.program).with_file_name("notifier");
+    let notifier = app.start_notifier(
+        &program.display().to_string(),
+        "notifier",
+        &format!("smtp://{}", catcher.address()),
+        "[[routes]]\nname = 'all'\nrecipients = ['ops@example.com']",
+        &[("service-url", &service.url().await?)],
+    )?;
+    notifier.ready().await?;
+    let sender = Sender::to(&app).await?;
+    let sites = (0..alarms).map(|number| report(&format!("site-{number}.example.com")));
+    block_in_place(|| sender.send_all(sites))?;
+    all_told(&notifier, alarms).await?;
+    let usage = || Usage::of(notifier.pid().context("the notifier has ended")?);
+    let (began, before) = (Instant::now(), usage()?);
+    tokio::time::sleep(IDLE_TIME).await;
+    let after = usage()?;
     let values = [
-        ("steady_rss_mib", usage.rss_mib as f64),
-        ("peak_rss_mib", usage.peak_rss_mib as f64),
+        ("core_percent", after.cores_since(&before, began.elapsed())),
+        ("peak_rss_mib", after.peak_rss_mib as f64),
     ];
+    topic::delete_all(&app).await?;
     Ok(values.map(|(id, value)| (id.to_owned(), value)).into())
 }

@@ -16,9 +16,9 @@ use crate::topic;
 /// Number of partitions of the existing topic.
 const PARTITIONS: u32 = 5;
 /// Expected duration in seconds: first of the preparation, then of each round.
-pub(crate) const SECONDS: (f64, f64) = (80.0, 240.0);
+pub(crate) const SECONDS: (f64, f64) = (80.0, 130.0);
 
-/// Measures shared-state, and Kafka Streams with both kinds of store.
+/// Measures shared-state, and Kafka Streams with its store in memory, which is its faster one.
 ///
 /// # Errors
 /// The results cannot be written.
@@ -26,15 +26,18 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
     let load = Load::uniform(run.scaled(3_000_000), run.objects(100_000), 10);
     let lab = run.lab;
     let ours = Variant::ours();
-    let streams = Variant::streams();
     run.now("source: the broker warms up");
     broker_is_warm(lab, async || measure(lab, &ours, &load).await).await;
     run.passed(SECONDS.0);
-    let in_memory = streams.clone().in_memory();
+    let in_memory = Variant::streams().in_memory();
     for round in 1..=run.rounds {
-        for (variant, seconds) in [(&ours, 40.0), (&streams, 110.0), (&in_memory, 90.0)] {
-            let measuring = measure(lab, variant, &load);
-            run.step(("source", FEW_FRESH, round), variant, seconds, measuring)
+        let own = run
+            .in_turns(&ours, round)
+            .into_iter()
+            .map(|one| (one, 40.0));
+        for (variant, seconds) in own.chain([(in_memory.clone(), 90.0)]) {
+            let measuring = measure(lab, &variant, &load);
+            run.step(("source", FEW_FRESH, round), &variant, seconds, measuring)
                 .await?;
         }
     }

@@ -18,6 +18,9 @@ use crate::systems::{Instance, TIMEOUT, Variant};
 use crate::topic;
 use crate::traffic::{Attacks, Keys, Traffic};
 
+/// Name of the case in which all votes expire in the same millisecond.
+pub const MASS_EXPIRY: &str = "mass expiry";
+
 /// Expected duration of a mass expiry, in seconds.
 const EXPIRY_SECONDS: f64 = 75.0;
 /// Expected duration of a round, in seconds.
@@ -43,7 +46,7 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
         let peer = live::streams().in_memory();
         for variant in run.in_turns(&ours, round).into_iter().chain([peer]) {
             let measuring = mass_expiry(run.lab, &variant, run.scaled(1_000_000));
-            let at = ("uneven", "mass expiry", round);
+            let at = ("uneven", MASS_EXPIRY, round);
             run.step(at, &variant, EXPIRY_SECONDS, measuring).await?;
         }
     }
