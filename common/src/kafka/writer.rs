@@ -112,7 +112,7 @@ impl RecordWriter {
         self.watching(&producer, all).await
     }
 
-    /// Waits for `deliveries`, and watches the connection meanwhile.
+    /// Waits for `deliveries`. While they take long, checks the connection to the brokers.
     async fn watching<T>(
         &self,
         producer: &AsyncProducer,

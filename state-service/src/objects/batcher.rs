@@ -19,12 +19,14 @@ const MIN_ROUND: usize = 4;
 const ROUND_HOLD: Duration = Duration::from_millis(5);
 /// How long records wait for a busy partition at most, because their time limit begins only in librdkafka.
 const MAX_HOLD: Duration = Duration::from_millis(500);
+/// How long the producer holds a batch with [`Pace::Lingering`].
+pub(super) const LINGER: Duration = Duration::from_millis(1);
 
 /// When the producer should send a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pace {
     AtOnce,
-    /// After a millisecond. Otherwise, it would send the first records while the others are still being queued.
+    /// After [`LINGER`]. Otherwise, it would send the first records while the others are still being queued.
     Lingering,
 }
 
@@ -64,9 +66,12 @@ impl<R: Send + 'static, T: Send + 'static> Batcher<R, T> {
 /// The state of one partition.
 struct Lane<R, T> {
     waiting: Vec<Write<R, T>>,
-    /// The number of records without a response, and when the last of them were sent.
+    /// The number of records without a response.
     in_flight: usize,
-    sent_at: Instant,
+    /// When the last batch was begun.
+    begun_at: Instant,
+    /// The pace of that batch.
+    pace: Pace,
 }
 
 impl<R, T> Lane<R, T> {
@@ -74,61 +79,88 @@ impl<R, T> Lane<R, T> {
         Self {
             waiting: Vec::new(),
             in_flight: 0,
-            sent_at: Instant::now(),
+            begun_at: Instant::now(),
+            pace: Pace::AtOnce,
         }
     }
 
+    /// Does the producer still hold the last batch? More records can then join it, and need no request of their own.
+    fn is_lingering(&self, now: Instant) -> bool {
+        self.pace == Pace::Lingering && self.in_flight > 0 && now < self.begun_at + LINGER
+    }
+
     /// When the waiting records are sent, if the next round begins at `round`. `None` if there are none.
-    fn due(&self, round: Instant) -> Option<Instant> {
-        let is_busy = self.in_flight >= MAX_IN_FLIGHT;
-        let due = if is_busy {
-            round.max(self.sent_at + MAX_HOLD)
+    fn due(&self, now: Instant, round: Instant) -> Option<Instant> {
+        if self.waiting.is_empty() {
+            None
+        } else if self.is_lingering(now) {
+            Some(now)
+        } else if self.in_flight >= MAX_IN_FLIGHT {
+            Some(round.max(self.begun_at + MAX_HOLD))
         } else {
-            round
-        };
-        (!self.waiting.is_empty()).then_some(due)
+            Some(round)
+        }
+    }
+
+    /// Takes the waiting records, which are in flight from `now` on.
+    fn take(&mut self, now: Instant) -> (Vec<R>, Askers<T>) {
+        let (records, askers) = join(&mut self.waiting);
+        let joins = self.is_lingering(now);
+        self.in_flight += records.len();
+        if !joins {
+            self.begun_at = now;
+            self.pace = pace(self.in_flight);
+        }
+        (records, askers)
     }
 }
+
+type Lanes<R, T> = BTreeMap<u32, Lane<R, T>>;
 
 async fn run<R, T, F: Future<Output = Vec<T>>>(
     mut writes: mpsc::UnboundedReceiver<Write<R, T>>,
     store: impl Fn(u32, Vec<R>, Pace) -> F,
 ) {
-    let mut lanes = BTreeMap::<u32, Lane<R, T>>::new();
+    let mut lanes = Lanes::new();
     let mut batches = FuturesUnordered::new();
     let mut arrived = Vec::new();
-    let mut last_round = Instant::now();
     loop {
         let now = Instant::now();
-        let in_flight: usize = lanes.values().map(|lane| lane.in_flight).sum();
-        let round = if in_flight < MIN_ROUND {
-            now
-        } else {
-            last_round + ROUND_HOLD
-        };
+        let round = next_round(&lanes, now);
         for (&partition, lane) in &mut lanes {
-            if lane.due(round).is_some_and(|due| due <= now) {
-                let (records, askers) = join(&mut lane.waiting);
-                lane.in_flight += records.len();
-                (lane.sent_at, last_round) = (now, now);
-                let stored = store(partition, records, pace(lane.in_flight));
+            if lane.due(now, round).is_some_and(|due| due <= now) {
+                let (records, askers) = lane.take(now);
+                let stored = store(partition, records, lane.pace);
                 batches.push(answer(partition, stored, askers));
             }
         }
-        let due = lanes.values().filter_map(|lane| lane.due(round)).min();
+        let due = lanes.values().filter_map(|lane| lane.due(now, round)).min();
         tokio::select! {
             biased;
             Some((partition, stored)) = batches.next() => {
                 lanes.entry(partition).and_modify(|lane| lane.in_flight -= stored);
             }
-            1.. = writes.recv_many(&mut arrived, usize::MAX) => {
-                for write in arrived.drain(..) {
-                    lanes.entry(write.partition).or_insert_with(Lane::new).waiting.push(write);
-                }
-            }
+            1.. = writes.recv_many(&mut arrived, usize::MAX) => queue(&mut lanes, &mut arrived),
             () = async { sleep_until(due.unwrap_or(now)).await }, if due.is_some() => {}
             else => return,
         }
+    }
+}
+
+/// When the next round begins, unless Kafka responds to the last one before that.
+fn next_round<R, T>(lanes: &Lanes<R, T>, now: Instant) -> Instant {
+    let in_flight: usize = lanes.values().map(|lane| lane.in_flight).sum();
+    let busy = lanes.values().filter(|lane| lane.in_flight > 0);
+    match busy.map(|lane| lane.begun_at).max() {
+        Some(last_round) if in_flight >= MIN_ROUND => last_round + ROUND_HOLD,
+        _ => now,
+    }
+}
+
+fn queue<R, T>(lanes: &mut Lanes<R, T>, writes: &mut Vec<Write<R, T>>) {
+    for write in writes.drain(..) {
+        let lane = lanes.entry(write.partition).or_insert_with(Lane::new);
+        lane.waiting.push(write);
     }
 }
 
@@ -233,19 +265,42 @@ mod tests {
         assert_eq!(other.await.unwrap(), [2]);
     }
 
-    #[test]
-    fn records_miss_a_round_only_if_librdkafka_would_not_send_them() {
-        let mut lane = Lane::<u8, u8>::new();
-        let round = lane.sent_at + ROUND_HOLD;
-        assert_eq!(lane.due(round), None);
+    fn add(lane: &mut Lane<u8, u8>, records: usize) {
         lane.waiting.push(Write {
             partition: 0,
-            records: vec![1],
+            records: vec![0; records],
             done: oneshot::channel().0,
         });
-        for (in_flight, due) in [(0, round), (4, round), (5, lane.sent_at + MAX_HOLD)] {
+    }
+
+    #[test]
+    fn records_miss_a_round_only_if_librdkafka_would_not_send_them() {
+        let mut lane = Lane::new();
+        let now = lane.begun_at;
+        let round = now + ROUND_HOLD;
+        assert_eq!(lane.due(now, round), None);
+        add(&mut lane, 1);
+        for (in_flight, due) in [(0, round), (4, round), (5, now + MAX_HOLD)] {
             lane.in_flight = in_flight;
-            assert_eq!(lane.due(round), Some(due));
+            assert_eq!(lane.due(now, round), Some(due));
         }
+    }
+
+    #[test]
+    fn records_join_a_lingering_batch_and_do_not_prolong_it() {
+        let mut lane = Lane::new();
+        let begun = lane.begun_at;
+        let round = begun + ROUND_HOLD;
+        add(&mut lane, 6);
+        lane.take(begun);
+
+        let soon = begun + LINGER / 2;
+        add(&mut lane, 1);
+        assert_eq!(lane.due(soon, round), Some(soon));
+        lane.take(soon);
+        assert_eq!((lane.in_flight, lane.pace), (7, Lingering));
+
+        add(&mut lane, 1);
+        assert_eq!(lane.due(begun + LINGER, round), Some(begun + MAX_HOLD));
     }
 }

@@ -1,6 +1,6 @@
 //! The Kafka producers that write to the reports topic for HTTP clients.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use common::kafka::{self, KafkaArgs, RecordWriter, signature};
 use engine::voting::agents::signatures::Keyring;
@@ -12,7 +12,7 @@ use rdkafka::{
 };
 use tokio::sync::OnceCell;
 
-use super::batcher::Pace;
+use super::batcher::{LINGER, Pace};
 
 /// An encoded report or command.
 pub(super) struct Record {
@@ -43,8 +43,8 @@ impl Producers {
     pub(super) fn new(kafka: &KafkaArgs, topic: String, keys: Arc<Keyring>) -> Self {
         let config = kafka.producer(&format!("{topic}-commands"));
         Self {
-            at_once: LazyWriter::new(config.clone(), "0"),
-            lingering: LazyWriter::new(config, "1"),
+            at_once: LazyWriter::new(config.clone(), Duration::ZERO),
+            lingering: LazyWriter::new(config, LINGER),
             topic,
             keys,
         }
@@ -103,7 +103,8 @@ struct LazyWriter {
 
 impl LazyWriter {
     /// The user's settings take precedence.
-    fn new(mut config: ClientConfig, linger_ms: &str) -> Self {
+    fn new(mut config: ClientConfig, linger: Duration) -> Self {
+        let linger_ms = &*linger.as_millis().to_string();
         for (key, value) in [("linger.ms", linger_ms), ("message.timeout.ms", "10000")] {
             if config.get(key).is_none() {
                 config.set(key, value);
