@@ -316,3 +316,21 @@ fn a_timeline_says_what_each_agent_found_and_who_acted() {
     "#]]
     .assert_eq(&timeline.markdown("/s"));
 }
+
+#[test]
+fn the_records_of_an_incident_are_wanted_once_one_names_the_object() {
+    let records = [
+        ("moved", "alarm of shop.example", true),
+        ("other", "alarm of blog.example", false),
+        ("moved", "now at new.example", true),
+        ("other", "end at blog.example", false),
+    ];
+    let (mut one, mut all) = (
+        RecordFilter::new(Some("shop.example")),
+        RecordFilter::new(None),
+    );
+    for (incident, value, is_wanted) in records {
+        assert_eq!(one.has(incident, value.as_bytes()), is_wanted, "{value}");
+        assert!(all.has(incident, value.as_bytes()));
+    }
+}

@@ -397,6 +397,12 @@ async fn no_good_event_is_lost_in_a_large_or_damaged_batch() -> Result<()> {
         let look = async || api.request(Method::GET, "/v1/summary", None).await?.json::<Value>();
         until("all sites", TIMEOUT, look, |summary| summary["objects"] == 12_001).await?;
 
+        // A body of less than 32 KiB can have more than one chunk, too.
+        let small: String = (0..2_100).map(|n| format!("{{\"site\":\"{n:03x}\"}}\n")).collect();
+        ensure!(small.len() < 32 << 10);
+        ensure!(post(hook, small.into()).await? == json!([202, 2_100, 0, []]));
+        until("the short sites", TIMEOUT, look, |summary| summary["objects"] == 14_101).await?;
+
         ensure!(post(hook, b"not JSON".into()).await? == json!([422, 0, 0, [0]]));
         ensure!(post(&format!("{hook}&threshold=3"), b"[]".into()).await?[0] == 400);
         // This mapping needs the whole array in memory.
