@@ -21,6 +21,7 @@ use super::{
     kafka_monitor::{self, Findings, MonitorSettings, grown_changelog, too_few_partitions},
     query::{ClusterView, Query},
     tasks::LocalStores,
+    tick::TickPace,
     view,
     workers::Workers,
 };
@@ -42,10 +43,6 @@ use crate::runtime::{
 
 /// Timeout for reading the membership topics at the start; then a warning is logged and reading continues.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest time between two ticks of a running instance.
-const TICK: Duration = Duration::from_millis(20);
-/// Longest time between two ticks while the instance joins or leaves.
-const QUICK_TICK: Duration = Duration::from_millis(2);
 
 pub(super) struct ControllerThread<P> {
     settings: Arc<InstanceSettings<P>>,
@@ -60,6 +57,7 @@ pub(super) struct ControllerThread<P> {
     tasks: LocalStores,
     workers: Workers<P>,
     health: InstanceHealth,
+    pace: TickPace,
     /// The store that was just restored, with its source offset, while the controller decides whether to open it.
     restored: Option<(Arc<Store>, i64)>,
     /// Locked while hanging transactions are aborted with transactional ids of other instances. Otherwise, two threads
@@ -146,6 +144,7 @@ impl<P: TaskProcessor> ControllerThread<P> {
             tasks,
             workers,
             health,
+            pace: TickPace::new(Instant::now()),
             restored: None,
             abort_lock: Arc::default(),
             is_leaving: Arc::default(),
@@ -192,6 +191,7 @@ impl<P: TaskProcessor> ControllerThread<P> {
 
     fn step(&mut self, event: ControllerEvent) {
         for effect in self.controller.step(event, lease::now()) {
+            self.pace.note_effect(&effect, Instant::now());
             if let Err(error) = self.carry_out(effect) {
                 self.fail(error);
             }
@@ -216,9 +216,8 @@ impl<P: TaskProcessor> ControllerThread<P> {
     fn read(&mut self) {
         let mut updates = Vec::new();
         let mut collect = |update| updates.push(update);
-        let is_running = self.controller.is_running();
-        self.link
-            .poll(if is_running { TICK } else { QUICK_TICK }, &mut collect);
+        let wait = self.pace.wait(self.controller.is_running(), Instant::now());
+        self.link.poll(wait, &mut collect);
         let caught_up = self.link.continue_catch_up(&mut collect);
         for update in updates {
             self.step(ControllerEvent::Read(update));

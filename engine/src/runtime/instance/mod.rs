@@ -50,6 +50,7 @@ pub mod reset;
 mod tasks;
 #[cfg(feature = "test-instance")]
 pub mod tests;
+mod tick;
 mod view;
 mod workers;
 
