@@ -173,7 +173,7 @@ impl Work {
             _ if !has_before => 0.0,
             Self::Fleet => fleet::OUR_SECONDS,
             Self::Drain | Self::Source => 40.0,
-            Self::Notifier => notifier::IDLE_SECONDS,
+            Self::Notifier => notifier::BEFORE_SECONDS,
             Self::Takeover | Self::Events | Self::Logs => round / 3.0,
             Self::Uneven | Self::Idle | Self::Latency | Self::Growth | Self::Posts => round / 2.0,
             Self::Restore | Self::Distance | Self::Requests | Self::Export | Self::Silences => {

@@ -44,8 +44,9 @@ const INCIDENTS: u64 = 100_000;
 const TIMEOUT: Duration = Duration::from_mins(3);
 
 const STEP_SECONDS: f64 = 30.0;
-/// Expected duration of the idle cases in seconds.
-pub(crate) const IDLE_SECONDS: f64 = 100.0;
+const IDLE_SECONDS: f64 = 100.0;
+/// Expected duration in seconds of the cases that are also measured with an earlier release.
+pub(crate) const BEFORE_SECONDS: f64 = STEP_SECONDS + IDLE_SECONDS;
 /// Expected duration of a round in seconds.
 pub(crate) const SECONDS: f64 = 3.0 * STEP_SECONDS + IDLE_SECONDS;
 
@@ -63,14 +64,21 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
             ("notifier", LATENCY, round),
             &variant,
             seconds,
-            latency(lab),
+            latency(lab, &variant),
         )
         .await?;
-        run.step(("notifier", SLOW, round), &variant, seconds, slow(lab))
-            .await?;
-        let memory = memory(lab, incidents);
-        run.step(("notifier", MEMORY, round), &variant, seconds, memory)
-            .await?;
+        run.step(
+            ("notifier", SLOW, round),
+            &variant,
+            seconds,
+            slow(lab, &variant),
+        )
+        .await?;
+        for variant in run.in_turns(&variant, round) {
+            let measuring = memory(lab, &variant, incidents);
+            run.step(("notifier", MEMORY, round), &variant, seconds, measuring)
+                .await?;
+        }
         for (case, alarms) in IDLE {
             for variant in run.in_turns(&variant, round) {
                 let measuring = idle(lab, &variant, run.scaled(alarms));
@@ -83,13 +91,25 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
     Ok(())
 }
 
+/// The notifier that belongs to the state service of `variant`.
+fn program(variant: &Variant) -> String {
+    let program = Path::new(variant.program).with_file_name("notifier");
+    program.display().to_string()
+}
+
 /// Starts a notifier with this number of recipients, and waits until it is active.
-async fn notifier(app: &Application, catcher: &MailCatcher, recipients: usize) -> Result<Service> {
+async fn notifier(
+    app: &Application,
+    variant: &Variant,
+    catcher: &MailCatcher,
+    recipients: usize,
+) -> Result<Service> {
     let to = (0..recipients).map(|number| format!("\"r{number}@example.com\""));
     let to = to.collect::<Vec<_>>().join(", ");
     let routes = format!("[[routes]]\nname = \"all\"\nrecipients = [{to}]");
     let url = format!("smtp://{}", catcher.address());
-    let notifier = app.notifier("notifier", &url, &routes, &[("smtp-connections", "4")])?;
+    let flags = [("smtp-connections", "4")];
+    let notifier = app.start_notifier(&program(variant), "notifier", &url, &routes, &flags)?;
     notifier.ready().await?;
     let active = async || Ok(notifier.metrics().await?.sum("notifier_active", &[]));
     until("the notifier is active", TIMEOUT, active, |a| *a > 0.5).await?;
@@ -109,12 +129,12 @@ fn report(site: &str) -> SiteAttackReport {
     }
 }
 
-async fn latency(lab: &Lab) -> Result<Values> {
+async fn latency(lab: &Lab, variant: &Variant) -> Result<Values> {
     let app = lab.application("notifier")?;
     let service = app.state_service("a", &[("quorum", "1")])?;
     service.ready().await?;
     let catcher = MailCatcher::start(MailOptions::default()).await?;
-    let _notifier = notifier(&app, &catcher, 1).await?;
+    let _notifier = notifier(&app, variant, &catcher, 1).await?;
     let topics = app.topics()?;
     let mut times = Vec::new();
     // The first mail is slower, and does not count.
@@ -135,14 +155,14 @@ async fn latency(lab: &Lab) -> Result<Values> {
     Ok(values.map(|(id, value)| (id.to_owned(), value)).into())
 }
 
-async fn slow(lab: &Lab) -> Result<Values> {
+async fn slow(lab: &Lab, variant: &Variant) -> Result<Values> {
     let app = lab.application("notifier")?;
     let service = app.state_service("a", &[("quorum", "1")])?;
     service.ready().await?;
     let catcher = MailCatcher::start(MailOptions::default()).await?;
     let answer = Answer::Slow(Duration::from_millis(50));
     catcher.script(std::iter::repeat_n(answer, RECIPIENTS));
-    let _notifier = notifier(&app, &catcher, RECIPIENTS).await?;
+    let _notifier = notifier(&app, variant, &catcher, RECIPIENTS).await?;
     app.topics()?.report(&report("shop.example.com")).await?;
     catcher.wait_for_count(1, TIMEOUT).await?;
     let began = Instant::now();
@@ -153,7 +173,7 @@ async fn slow(lab: &Lab) -> Result<Values> {
     Ok([("mails_per_s".to_owned(), rate)].into())
 }
 
-async fn memory(lab: &Lab, incidents: u64) -> Result<Values> {
+async fn memory(lab: &Lab, variant: &Variant, incidents: u64) -> Result<Values> {
     let app = lab.application("notifier")?;
     let topics = app.topics()?;
     let states = topics.names().states.clone();
@@ -171,7 +191,7 @@ async fn memory(lab: &Lab, incidents: u64) -> Result<Values> {
         .try_for_each(|_| async { Ok(()) })
         .await?;
     let catcher = MailCatcher::start(MailOptions::default()).await?;
-    let notifier = notifier(&app, &catcher, 1).await?;
+    let notifier = notifier(&app, variant, &catcher, 1).await?;
     all_told(&notifier, incidents).await?;
     let usage = Usage::of(notifier.pid().context("the notifier has ended")?)?;
     topic::delete_all(&app).await?;
@@ -196,7 +216,7 @@ async fn all_told(notifier: &Service, incidents: u64) -> Result<()> {
         );
         Ok(())
     };
-    eventually("all incidents are told", TIMEOUT, told).await
+    eventually("no notice waits", TIMEOUT, told).await
 }
 
 /// Measures the notifier beside the state service of `variant`, after it has told of all alarms.
@@ -205,9 +225,8 @@ async fn idle(lab: &Lab, variant: &Variant, alarms: u64) -> Result<Values> {
     let service = ours::start(&app, "a", variant, &[("quorum", "1"), ("freshness", "24h")])?;
     service.ready().await?;
     let catcher = MailCatcher::start(MailOptions::default()).await?;
-    let program = Path::new(variant.program).with_file_name("notifier");
     let notifier = app.start_notifier(
-        &program.display().to_string(),
+        &program(variant),
         "notifier",
         &format!("smtp://{}", catcher.address()),
         "[[routes]]\nname = 'all'\nrecipients = ['ops@example.com']",
