@@ -227,7 +227,10 @@ impl Cluster {
             answer = answer => match answer {
                 Ok(answer) => match answer.status() {
                     StatusCode::SERVICE_UNAVAILABLE => {
-                        format!("the instance at {endpoint} does not own the object yet")
+                        format!(
+                            "the instance at {endpoint} is still taking the object over, or cannot reach Kafka; in an outage, \
+                             ?stale=1m accepts an answer that may be a minute older"
+                        )
                     }
                     StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => format!(
                         "the instance at {endpoint} refuses this one: both need the same token in [instances] of the access file"
