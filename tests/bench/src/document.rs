@@ -189,6 +189,11 @@ fn table(results: &Results, arguments: &str) -> Result<String> {
     for case in results.cases(work) {
         let mut label = case.to_owned();
         for system in results.variants(work, case) {
+            let is_measured =
+                |metric: &&Metric| results.median(work, case, system, metric.id).is_some();
+            if !metrics.iter().any(is_measured) {
+                continue;
+            }
             let mut row = vec![std::mem::take(&mut label), system.to_owned()];
             for metric in &metrics {
                 row.push(
