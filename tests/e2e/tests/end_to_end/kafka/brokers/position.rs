@@ -76,6 +76,8 @@ async fn old_alarm(api: &Api) -> Result<()> {
 async fn set(api: &Api, verdict: &str) -> Result<()> {
     let command = Set {
         verdict,
+        // Otherwise, CLEAR would dismiss the alarm, and end with its incident a minute later.
+        expires_in: Some("never"),
         ..Set::default()
     };
     api.set(SITE, &command).await?;
