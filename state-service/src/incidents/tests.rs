@@ -325,10 +325,8 @@ fn the_records_of_an_incident_are_wanted_once_one_names_the_object() {
         ("moved", "now at new.example", true),
         ("other", "end at blog.example", false),
     ];
-    let (mut one, mut all) = (
-        RecordFilter::new(Some("shop.example")),
-        RecordFilter::new(None),
-    );
+    let mut one = RecordFilter::new(Some("shop.example"));
+    let mut all = RecordFilter::new(None);
     for (incident, value, is_wanted) in records {
         assert_eq!(one.has(incident, value.as_bytes()), is_wanted, "{value}");
         assert!(all.has(incident, value.as_bytes()));
