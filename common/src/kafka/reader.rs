@@ -24,7 +24,7 @@ use crate::{
 /// The offset of the next record, by partition.
 pub type Positions = BTreeMap<i32, i64>;
 
-/// [`TopicReader::open_since`] begins this number of offsets before the first record of the wanted time. A client that has
+/// [`TopicReader::positions_since`] begins this number of offsets before the first record of the wanted time. A client that has
 /// read all records of a quiet partition can then continue at its position. This position is before the end of the
 /// partition, because the end of each transaction also takes an offset.
 const START_MARGIN: i64 = 100;
@@ -94,7 +94,7 @@ fn read_last_values<const N: usize>(
 
 /// Reads the committed records of a topic. All methods block.
 ///
-/// - To follow a topic, call [`Self::open`] or [`Self::open_since`], and then [`Self::next`] in a loop.
+/// - To follow a topic, call [`Self::open`], and then [`Self::next`] in a loop.
 /// - To read up to the present end, call [`Self::connect`], and then [`Self::read`]. For other ranges of offsets, call
 ///   [`Self::start`] and [`Self::next_record`].
 pub struct TopicReader {
@@ -173,7 +173,11 @@ impl TopicReader {
         Self::connect(settings, topic)?.follow(positions)
     }
 
-    fn follow(mut self, positions: &Positions) -> anyhow::Result<Self> {
+    /// Like [`Self::open`], for a reader that is connected.
+    ///
+    /// # Errors
+    /// librdkafka refuses the positions.
+    pub fn follow(mut self, positions: &Positions) -> anyhow::Result<Self> {
         let mut list = TopicPartitionList::new();
         for partition in &self.partitions {
             let start = positions.get(partition);
@@ -185,22 +189,7 @@ impl TopicReader {
         Ok(self)
     }
 
-    /// Reads all records of `topic` that were written at `since_ms` (in ms since 1970) or later, and some earlier ones.
-    /// Also returns the positions at which the reading begins.
-    ///
-    /// # Errors
-    /// Kafka does not answer in time, or the Kafka settings are invalid.
-    pub fn open_since(
-        settings: &ClientConfig,
-        topic: &str,
-        since_ms: i64,
-    ) -> anyhow::Result<(Self, Positions)> {
-        let reader = Self::connect(settings, topic)?;
-        let positions = reader.positions_since(since_ms)?;
-        Ok((reader.follow(&positions)?, positions))
-    }
-
-    /// The positions at which [`Self::open_since`] would begin.
+    /// The positions of the records that were written at `since_ms` (in ms since 1970) or later, and of some earlier ones.
     ///
     /// # Errors
     /// Kafka does not answer in time.

@@ -27,11 +27,12 @@ use parking_lot::RwLock;
 use rdkafka::ClientConfig;
 use tokio::{runtime::Handle, sync::watch};
 
-use super::transitions::{RecentTransitions, StateChange};
+use super::{
+    lookback,
+    transitions::{RecentTransitions, StateChange},
+};
 use crate::objects::values::view;
 
-/// How far back the reading begins. So a watcher whose instance has ended can continue at this one.
-const LOOKBACK_MS: i64 = 5 * 60 * 1_000;
 /// How long the reading thread waits for a record.
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause before a failed connection is tried again.
@@ -149,7 +150,7 @@ impl FeedThread {
     /// Reads until the process ends, or until `TransitionFeed` and all watchers are dropped.
     fn run(&self) {
         let mut id = self.topic_id.get();
-        let (mut states, positions) = self.open(now_ms() - LOOKBACK_MS);
+        let (mut states, positions) = self.open(now_ms() - lookback::MAX_AGE_MS);
         *self.transitions.write() = RecentTransitions::starting_at(&positions);
         while !self.latest.is_closed() {
             let known = std::mem::replace(&mut id, self.topic_id.get());
@@ -176,7 +177,7 @@ impl FeedThread {
     /// Opens the topic at this time. Retries until Kafka answers.
     fn open(&self, since_ms: i64) -> (TopicReader, Positions) {
         loop {
-            match TopicReader::open_since(&self.settings, &self.topic, since_ms) {
+            match lookback::open(&self.settings, &self.topic, since_ms) {
                 Ok(opened) => return opened,
                 Err(error) => {
                     tracing::warn!(

@@ -2,6 +2,7 @@
 //! each client has a [`watcher`].
 
 pub(crate) mod feed;
+mod lookback;
 pub(crate) mod position;
 pub(crate) mod source;
 mod transitions;

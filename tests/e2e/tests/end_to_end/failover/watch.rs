@@ -395,7 +395,7 @@ async fn a_new_reader_knows_the_position_after_the_last_transition() -> Result<(
         };
         let in_an_hour_ms = common::now_ms() + 3_600_000;
         let settings = kafka.consumer("e2e", app.id());
-        let (_, begin) = TopicReader::open_since(&settings, &topic, in_an_hour_ms)?;
+        let begin = TopicReader::connect(&settings, &topic)?.positions_since(in_an_hour_ms)?;
         ensure!(begin[&0] <= last + 1, "{begin:?}, but the last is {last}");
         Ok(())
     })
