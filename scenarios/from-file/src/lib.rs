@@ -323,7 +323,7 @@ impl Scenario for FromFile {
         &self.file.state_fields
     }
 
-    fn report_field(report: &Report, name: &str) -> Option<FieldValue> {
+    fn report_field(report: &Read<'_>, name: &str) -> Option<FieldValue> {
         report.field(name)
     }
 

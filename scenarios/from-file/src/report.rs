@@ -15,24 +15,6 @@ use crate::shape::{Level, Role, shape};
 #[derive(Debug, Clone, PartialEq)]
 pub struct Report(Vec<Value>);
 
-impl Report {
-    /// The value of a field, for a state. An empty text counts as missing. A whole number becomes an integer, so that a message
-    /// shows a port as `443` and not as `443.0`.
-    pub(crate) fn field(&self, name: &str) -> Option<FieldValue> {
-        let place = shape().field_names.iter().position(|own| *own == name)?;
-        match &self.0[place] {
-            Value::String(text) if !text.is_empty() => Some(hide_queries(text).into_owned().into()),
-            Value::Bool(value) => Some((*value).into()),
-            Value::Number(number) => {
-                let real = number.as_f64()?;
-                let whole = real.to_string().parse().map(FieldValue::Integer);
-                Some(whole.unwrap_or_else(|_| real.into()))
-            }
-            _ => None,
-        }
-    }
-}
-
 impl Serialize for Report {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map(shape().field_names.iter().zip(&self.0))
@@ -108,7 +90,7 @@ impl<'de> Visitor<'de> for Whole {
     }
 }
 
-/// The fields of a report that the rules need. The texts are borrowed from the record.
+/// A report in the form that the rules need. The texts are borrowed from the record.
 #[derive(Debug, Default)]
 pub struct Read<'r> {
     pub(crate) object_id: &'r str,
@@ -118,6 +100,42 @@ pub struct Read<'r> {
     pub(crate) sequence: i64,
     pub(crate) measured: Option<f64>,
     pub(crate) kind: Option<&'r str>,
+    /// The other fields that have a value, each with its place in the report.
+    plain_fields: Vec<(usize, PlainValue<'r>)>,
+}
+
+/// The value of a field that has no meaning for the rules.
+#[derive(Debug, Clone, Copy)]
+enum PlainValue<'r> {
+    Number(f64),
+    Text(&'r str),
+    Boolean(bool),
+}
+
+impl<'r> Read<'r> {
+    /// The value of a plain field, for a state. An empty text counts as missing. A whole number becomes an integer, so that a
+    /// message shows a port as `443` and not as `443.0`.
+    pub(crate) fn field(&self, name: &str) -> Option<FieldValue> {
+        let mut fields = self.plain_fields.iter();
+        let (_, value) = fields.find(|(place, _)| shape().field_names[*place] == name)?;
+        match *value {
+            PlainValue::Text("") => None,
+            PlainValue::Text(text) => Some(hide_queries(text).into_owned().into()),
+            PlainValue::Boolean(value) => Some(value.into()),
+            PlainValue::Number(real) if !real.is_finite() => None,
+            PlainValue::Number(real) => {
+                let whole = real.to_string().parse().map(FieldValue::Integer);
+                Some(whole.unwrap_or_else(|_| real.into()))
+            }
+        }
+    }
+
+    #[inline]
+    fn add_plain(&mut self, place: usize, value: Option<PlainValue<'r>>) {
+        if let Some(value) = value {
+            self.plain_fields.push((place, value));
+        }
+    }
 }
 
 impl<'de> Deserialize<'de> for Read<'de> {
@@ -140,7 +158,7 @@ impl<'de> Visitor<'de> for Borrowed {
     #[inline]
     fn visit_seq<A: de::SeqAccess<'de>>(self, mut fields: A) -> Result<Read<'de>, A::Error> {
         let mut read = Read::default();
-        for role in &shape().roles {
+        for (place, role) in shape().roles.iter().enumerate() {
             match role {
                 Role::Object => read.object_id = fields.next_element()?.unwrap_or_default(),
                 Role::Agent => read.agent_id = fields.next_element()?.unwrap_or_default(),
@@ -149,9 +167,18 @@ impl<'de> Visitor<'de> for Borrowed {
                 Role::Sequence => read.sequence = fields.next_element()?.unwrap_or_default(),
                 Role::Value | Role::Measurement => read.measured = fields.next_element()?.flatten(),
                 Role::Kind => read.kind = fields.next_element()?.flatten(),
-                Role::Number => _ = fields.next_element::<Option<f64>>()?,
-                Role::Text => _ = fields.next_element::<Option<&str>>()?,
-                Role::Boolean => _ = fields.next_element::<Option<bool>>()?,
+                Role::Number => {
+                    let number = fields.next_element()?.flatten();
+                    read.add_plain(place, number.map(PlainValue::Number));
+                }
+                Role::Text => {
+                    let text = fields.next_element()?.flatten();
+                    read.add_plain(place, text.map(PlainValue::Text));
+                }
+                Role::Boolean => {
+                    let value = fields.next_element()?.flatten();
+                    read.add_plain(place, value.map(PlainValue::Boolean));
+                }
             }
         }
         Ok(read)

@@ -21,7 +21,7 @@ use crate::voting::{
 const MAX_KIND_BYTES: usize = 1_000;
 
 /// Initial size of the buffer for a report, in bytes. Most reports are shorter.
-const USUAL_REPORT_BYTES: usize = 256;
+pub(super) const USUAL_REPORT_BYTES: usize = 256;
 
 /// Replaces the evidence if the measured rate is higher. The kind is always the one that was reported with the highest
 /// rate.
@@ -138,10 +138,7 @@ impl<S: Scenario> Codecs<S> {
             if !vote.verdict.read::<VoteOf<S>>().is_some_and(&is_wanted) {
                 continue;
             }
-            report.clear();
-            for part in vote.report {
-                report.extend_from_slice(part);
-            }
+            vote.copy_report_to(&mut report);
             let Ok((id, datum)) = wire::split(&report) else {
                 continue;
             };

@@ -10,7 +10,7 @@ use common::{
     schema::{FieldValue, Fields, Phase, urls::hide_queries},
 };
 
-use super::{Codecs, update::ObjectUpdate};
+use super::{Codecs, evidence::USUAL_REPORT_BYTES, update::ObjectUpdate};
 use crate::voting::{
     object::{Explanation, Object},
     scenario::{Scenario, VoteOf},
@@ -59,12 +59,10 @@ impl<S: Scenario> Codecs<S> {
     ) -> FoundFields {
         let mut values: Vec<Option<FieldValue>> = vec![None; names.len()];
         let mut has_unknown_schema = false;
+        let mut report = Vec::with_capacity(USUAL_REPORT_BYTES);
         for vote in votes_by_relevance(scenario, object) {
-            match self.stored_report(&vote) {
-                Ok(Some(report)) => fill(names, &mut values, |name| S::report_field(&report, name)),
-                Ok(None) => {}
-                Err(UnknownSchema) => has_unknown_schema = true,
-            }
+            vote.copy_report_to(&mut report);
+            has_unknown_schema |= self.fill_from_report(&report, names, &mut values).is_err();
             if values.iter().all(Option::is_some) {
                 break;
             }
@@ -88,16 +86,24 @@ impl<S: Scenario> Codecs<S> {
         }
     }
 
-    /// `None` if the report is lost, or does not fit today's rules.
-    fn stored_report(&self, vote: &StoredVote<'_>) -> Result<Option<S::Report>, UnknownSchema> {
-        let value = vote.report.concat();
+    /// Looks up the missing `values` in a stored report. Finds nothing if the report is lost, or does not fit today's rules.
+    fn fill_from_report(
+        &self,
+        report: &[u8],
+        names: &[&str],
+        values: &mut [Option<FieldValue>],
+    ) -> Result<(), UnknownSchema> {
         // An import gives a report the id 0 if its schema is lost.
-        let Ok((id @ 1.., datum)) = wire::split(&value) else {
-            return Ok(None);
+        let Ok((id @ 1.., datum)) = wire::split(report) else {
+            return Ok(());
         };
         let writer = self.registry.as_ref().and_then(|all| all.known(id));
         let writer = writer.ok_or(UnknownSchema)?;
-        Ok(self.report(&writer, datum).ok())
+        let mut converted = Vec::new();
+        if let Ok(report) = self.report.read(&writer, datum, &mut converted) {
+            fill(names, values, |name| S::report_field(&report, name));
+        }
+        Ok(())
     }
 }
 

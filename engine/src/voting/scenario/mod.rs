@@ -364,7 +364,7 @@ pub trait Scenario: Sized + Send + Sync + 'static {
 
     /// The value that a report has for one of the [`Self::report_fields`].
     #[doc(hidden)]
-    fn report_field(_report: &Self::Report, _name: &str) -> Option<FieldValue> {
+    fn report_field(_report: &Self::Read<'_>, _name: &str) -> Option<FieldValue> {
         None
     }
 

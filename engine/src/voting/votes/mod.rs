@@ -73,6 +73,15 @@ impl StoredVote<'_> {
         expiry(self.observed_at_ms, self.pace.lifetime_ms(freshness_ms))
     }
 
+    /// Replaces the content of `out` by the original report.
+    #[inline]
+    pub(crate) fn copy_report_to(&self, out: &mut Vec<u8>) {
+        out.clear();
+        for part in self.report {
+            out.extend_from_slice(part);
+        }
+    }
+
     /// Upper limit for the size of a vote with this report in a row, in bytes.
     pub(crate) fn estimate(agent_id: &str, report: &[u8]) -> usize {
         agent_id.len() + report.len() + VOTE_BYTES

@@ -54,6 +54,13 @@ fn each_field_comes_from_the_most_relevant_report_that_has_it() {
 }
 
 #[test]
+fn false_and_zero_are_values() {
+    let mut host = Host::new(&RULES.replace("fields = { ", r#"fields = { public = "boolean", "#));
+    host.say("a", "CLEAN", json!({"public": false, "port": 0}));
+    assert_eq!(fields(host.state()), json!({"public": false, "port": 0}));
+}
+
+#[test]
 fn a_fresh_report_comes_before_an_expired_finding() {
     let mut host = Host::compromised(RULES);
     host.wait(2 * HOUR_MS);
