@@ -138,7 +138,7 @@ async fn the_page_is_live_behind_caddy_and_nginx() -> Result<()> {
                     shows(
                         browser,
                         "#headline",
-                        &format!("{attacked} objects are under attack"),
+                        &format!("{attacked} objects: under attack"),
                     )
                     .await?;
                 }
