@@ -87,16 +87,12 @@
 
 pub mod testing;
 
-// Only for the programs of this workspace.
-#[doc(hidden)]
-pub mod metrics;
-#[doc(hidden)]
-pub mod runtime;
-#[doc(hidden)]
-pub mod voting;
-
 #[doc(inline)]
-pub use {common::schema, runtime::service, voting::scenario};
+pub use {
+    common::schema,
+    streams::service,
+    voting::{scenario, verdicts},
+};
 
 // What scenarios and services need for their reports, settings and tests, so that they can depend on this crate and on
 // `state-service` alone. With serde's macros, add `#[serde(crate = "engine::serde")]`.

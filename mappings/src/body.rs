@@ -20,13 +20,13 @@ use super::{
     reduce::{Reduced, Reducer},
     split::chunks::{CHUNK_BYTES, Chunks},
 };
-use crate::objects::fields::Fields;
+use crate::fields::Fields;
 
 /// Maximum number of warnings about one body.
 const MAX_WARNINGS: usize = 1_000;
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum HookBody<'b> {
+pub enum HookBody<'b> {
     Text(&'b str),
     /// A log in gzip that is too large to be unpacked at once.
     Packed(&'b [u8]),
@@ -34,27 +34,27 @@ pub(crate) enum HookBody<'b> {
 
 impl HookBody<'_> {
     /// Maximum size of a line in a packed body, in bytes.
-    pub(crate) const MAX_LINE_BYTES: usize = 2 << 20;
+    pub const MAX_LINE_BYTES: usize = 2 << 20;
 }
 
 /// What a body says about its sender.
 #[derive(Debug, Default)]
-pub(crate) struct MappedBody {
+pub struct MappedBody {
     /// The first warning of each kind for each agent, with the index of its item.
-    pub(crate) warnings: Vec<(usize, MonitorWarning)>,
-    pub(crate) speakers: Speakers,
+    pub warnings: Vec<(usize, MonitorWarning)>,
+    pub speakers: Speakers,
     /// A server's messages alone are no sign that its requests arrive.
-    pub(crate) has_only_messages: bool,
+    pub has_only_messages: bool,
     /// For [`Hooks::note_stored`].
-    pub(crate) digest: MessageDigest,
+    pub digest: MessageDigest,
 }
 
 /// The agents for which a request speaks, even without a vote. Each has the senders that the body names for its votes.
 #[derive(Debug, Default)]
-pub(crate) struct Speakers(pub(crate) BTreeMap<String, BTreeSet<String>>);
+pub struct Speakers(pub BTreeMap<String, BTreeSet<String>>);
 
 impl Speakers {
-    pub(crate) fn add(&mut self, agent: &str, sender: Option<String>) {
+    pub fn add(&mut self, agent: &str, sender: Option<String>) {
         /// Maximum number of agents, and of senders for each.
         const MAX_NAMES: usize = 100;
         if self.0.len() < MAX_NAMES && !self.0.contains_key(agent) {
@@ -68,7 +68,7 @@ impl Speakers {
 
 impl Hooks {
     /// Passes what each item of a body means to `on_report`: `None` if it is skipped, or what is wrong with it.
-    pub(crate) fn reports(
+    pub fn reports(
         &self,
         mapping: &Mapping,
         body: HookBody<'_>,

@@ -14,11 +14,11 @@ const FEW: usize = 32;
 
 /// The fields of a report, each name once. For a few fields, a list with borrowed names is much faster than a map.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Fields<'j>(Vec<(Cow<'j, str>, Value)>);
+pub struct Fields<'j>(Vec<(Cow<'j, str>, Value)>);
 
 impl<'j> Fields<'j> {
     /// Parses an object with a few fields. Returns `None` for any other text, and if a name is repeated or has escapes.
-    pub(crate) fn of_plain(json: &'j str) -> Option<Self> {
+    pub fn of_plain(json: &'j str) -> Option<Self> {
         let mut parser = serde_json::Deserializer::from_str(json);
         let fields = parser.deserialize_map(PlainObject).ok()?;
         parser.end().is_ok().then_some(fields)
@@ -63,13 +63,13 @@ impl<'j> Fields<'j> {
         }
     }
 
-    pub(crate) fn get(&self, name: &str) -> Option<&Value> {
+    pub fn get(&self, name: &str) -> Option<&Value> {
         let found = self.0.iter().find(|(given, _)| given == name);
         found.map(|(_, value)| value)
     }
 
     /// Adds a field unless it is there. Returns `true` if it was added.
-    pub(crate) fn add_missing(&mut self, name: &'static str, value: impl Into<Value>) -> bool {
+    pub fn add_missing(&mut self, name: &'static str, value: impl Into<Value>) -> bool {
         let is_missing = self.get(name).is_none();
         if is_missing {
             self.0.push((name.into(), value.into()));
@@ -78,7 +78,7 @@ impl<'j> Fields<'j> {
     }
 
     /// [Hides](hide_queries) the queries of URLs in all fields but the `kept` ones.
-    pub(crate) fn hide_queries(&mut self, kept: &[&str]) {
+    pub fn hide_queries(&mut self, kept: &[&str]) {
         let fields = self
             .0
             .iter_mut()
@@ -88,7 +88,7 @@ impl<'j> Fields<'j> {
 
     /// Moves the fields with these names into a `T`, if there are any and none needs a conversion. That is much faster than
     /// [`Self::take_any`].
-    pub(crate) fn take_plain<T: DeserializeOwned>(&mut self, names: &[&str]) -> Option<T> {
+    pub fn take_plain<T: DeserializeOwned>(&mut self, names: &[&str]) -> Option<T> {
         let named = self.0.iter().filter(|(name, _)| names.contains(&&**name));
         let mut named = named.map(|(name, value)| (&**name, value)).peekable();
         named.peek()?;
@@ -98,7 +98,7 @@ impl<'j> Fields<'j> {
     }
 
     /// Lets `take` remove fields, if any field has one of these names.
-    pub(crate) fn take_any<T>(
+    pub fn take_any<T>(
         &mut self,
         names: &[&str],
         take: impl FnOnce(&mut Map<String, Value>) -> T,
@@ -112,7 +112,7 @@ impl<'j> Fields<'j> {
 
     /// Converts the fields into a report. Refuses unknown fields that the client has sent: if `observed_at_ms` were
     /// misspelt, an old report would count as a new one. `is_given` says whether the client has sent a field.
-    pub(crate) fn read<R: DeserializeOwned>(
+    pub fn read<R: DeserializeOwned>(
         mut self,
         is_given: impl Fn(&str) -> bool,
     ) -> Result<R, String> {
@@ -177,7 +177,7 @@ impl<'j> Visitor<'j> for PlainObject {
 }
 
 /// Replaces the query of each URL in the texts of a value by its hash.
-pub(crate) fn hide_queries(value: &mut Value) {
+pub fn hide_queries(value: &mut Value) {
     match value {
         Value::String(text) => {
             if let Cow::Owned(hidden) = urls::hide_queries(text) {

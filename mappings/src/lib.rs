@@ -20,22 +20,25 @@ use self::{
         senders::SenderMemory,
     },
 };
-use crate::objects::fields::Fields;
+use crate::fields::Fields;
 
 mod body;
+pub mod fields;
 mod logged;
+pub mod login;
 mod mapping;
 mod read;
 mod recognise;
 mod reduce;
 mod skipped;
-pub(crate) mod split;
+pub mod split;
+pub mod times;
 mod unwrap;
 
-pub(crate) use body::{HookBody, MappedBody, Speakers};
-pub(crate) use logged::{LogLine, LoggedEvent, LoggedVote};
-pub(crate) use mapping::Mapping;
-pub(crate) use read::{
+pub use body::{HookBody, MappedBody, Speakers};
+pub use logged::{LogLine, LoggedEvent, LoggedVote};
+pub use mapping::Mapping;
+pub use read::{
     busy_clients::{BusyClients, SenderLoad},
     clients::parse_proxy,
     per_site::{MAX_OWN_LEVELS, PerSite},
@@ -44,21 +47,21 @@ pub(crate) use read::{
     vote::{NoVote, Vote},
     warning::MonitorWarning,
 };
-pub(crate) use reduce::{
+pub use reduce::{
     CHUNK_ITEMS,
     events::reduce_by_time,
     requests::{CountedRequests, REQUEST_WINDOW_MS, RequestRule, RequestThreshold},
 };
 
-pub(crate) use skipped::SkipCache;
-pub(crate) use unwrap::firehose::has_packed_record;
+pub use skipped::SkipCache;
+pub use unwrap::firehose::has_packed_record;
 
 /// The fields of a report, as JSON.
-pub(crate) type ReportFields = Map<String, Value>;
+pub type ReportFields = Map<String, Value>;
 
 /// The hooks of a service, and what they remember of their senders.
 #[derive(Debug)]
-pub(crate) struct Hooks {
+pub struct Hooks {
     mappings: Arc<Catalogue>,
     settings: LogSettings,
     alerts: AlertMemory,
@@ -71,13 +74,13 @@ impl Hooks {
     ///
     /// # Errors
     /// One sentence for each file with a mistake.
-    pub(crate) fn read<V: Verdict>(files: &[PathBuf], schema: &str) -> Result<Self, Vec<String>> {
+    pub fn read<V: Verdict>(files: &[PathBuf], schema: &str) -> Result<Self, Vec<String>> {
         let mappings = Catalogue::read(files, ScenarioTerms::of::<V>(schema))?;
         Ok(Self::new(Arc::new(mappings), LogSettings::default()))
     }
 
     /// Has the shipped mappings, for a service that does not vote.
-    pub(crate) fn of_service() -> Self {
+    pub fn of_service() -> Self {
         let mappings = Catalogue::of_shipped(ScenarioTerms::of_service());
         Self::new(Arc::new(mappings), LogSettings::default())
     }
@@ -93,7 +96,7 @@ impl Hooks {
     }
 
     /// The same mappings and settings, for a reader that must not count an item again that these hooks have seen.
-    pub(crate) fn without_memory(&self) -> Self {
+    pub fn without_memory(&self) -> Self {
         Self::new(Arc::clone(&self.mappings), self.settings.clone())
     }
 
@@ -101,13 +104,13 @@ impl Hooks {
     ///
     /// # Errors
     /// A pattern has a mistake.
-    pub(crate) fn with_sites(mut self, patterns: &[String]) -> Result<Self, Vec<String>> {
+    pub fn with_sites(mut self, patterns: &[String]) -> Result<Self, Vec<String>> {
         self.settings.sites = parse_sites(patterns).map_err(|why| vec![why])?;
         Ok(self)
     }
 
     /// Lets the events of these rules be no attacks.
-    pub(crate) fn with_ignored_rules(mut self, names: &[String]) -> Self {
+    pub fn with_ignored_rules(mut self, names: &[String]) -> Self {
         let names = names.iter().map(|name| name.trim());
         self.settings.ignored_rules = names
             .filter(|name| !name.is_empty())
@@ -117,18 +120,18 @@ impl Hooks {
     }
 
     /// Believes these networks when they name the client of a request.
-    pub(crate) fn with_proxies(mut self, networks: &[IpNet]) -> Self {
+    pub fn with_proxies(mut self, networks: &[IpNet]) -> Self {
         self.settings.proxies = Proxies::with(networks);
         self
     }
 
     /// The mapping with this name. The error lists the names.
-    pub(crate) fn get(&self, name: &str) -> Result<&Mapping, String> {
+    pub fn get(&self, name: &str) -> Result<&Mapping, String> {
         Ok(self.mappings.get(name)?)
     }
 
     /// The mapping in the file `name`, or else the one with this name.
-    pub(crate) fn open(&self, name: &str) -> Result<Arc<Mapping>, String> {
+    pub fn open(&self, name: &str) -> Result<Arc<Mapping>, String> {
         let path = Path::new(name);
         match self.mappings.get(name) {
             Err(_) if path.extension().is_some() || path.is_file() => {
@@ -142,32 +145,32 @@ impl Hooks {
     }
 
     /// The names of the mappings from `--mapping`.
-    pub(crate) fn own_names(&self) -> impl Iterator<Item = &str> {
+    pub fn own_names(&self) -> impl Iterator<Item = &str> {
         self.mappings.own().map(|mapping| mapping.name.as_str())
     }
 
     /// Do the scenario's reports have a field with this name?
-    pub(crate) fn has_field(&self, name: &str) -> bool {
+    pub fn has_field(&self, name: &str) -> bool {
         self.mappings.terms.types.contains_key(name)
     }
 
     /// One sentence for each of the user's mappings whose reports cannot be read as `R`.
-    pub(crate) fn unreadable<R: DeserializeOwned>(&self) -> Vec<String> {
+    pub fn unreadable<R: DeserializeOwned>(&self) -> Vec<String> {
         self.mappings.unreadable::<R>()
     }
 
     /// Like [`Self::unreadable`], for one mapping.
-    pub(crate) fn why_unreadable<R: DeserializeOwned>(&self, mapping: &Mapping) -> Option<String> {
+    pub fn why_unreadable<R: DeserializeOwned>(&self, mapping: &Mapping) -> Option<String> {
         self.mappings.why_unreadable::<R>(mapping)
     }
 
     /// Call this when all reports of a message were stored.
-    pub(crate) fn note_stored(&self, digest: MessageDigest, now_ms: i64) {
+    pub fn note_stored(&self, digest: MessageDigest, now_ms: i64) {
         self.repeats.note(digest, now_ms);
     }
 
     /// The fields of the report that casts this vote.
-    pub(crate) fn report_of(&self, vote: Vote) -> Fields<'static> {
+    pub fn report_of(&self, vote: Vote) -> Fields<'static> {
         vote.into_report(&self.mappings.terms)
     }
 }

@@ -16,51 +16,51 @@ use super::{
     },
     recognise::{Unpacked, unpack},
 };
-use crate::objects::fields::Fields;
+use crate::fields::Fields;
 
 /// What has become of a line of a log.
-pub(crate) struct LogLine<'m> {
+pub struct LogLine<'m> {
     /// Where its value begins in the text, in bytes.
-    pub(crate) position: usize,
+    pub position: usize,
     /// The mapping that has understood it.
-    pub(crate) mapping: Option<&'m Mapping>,
-    pub(crate) vote: Result<Vote, NoVote>,
-    pub(crate) warning: Option<MonitorWarning>,
+    pub mapping: Option<&'m Mapping>,
+    pub vote: Result<Vote, NoVote>,
+    pub warning: Option<MonitorWarning>,
 }
 
 /// A vote without its agent, in a form that can be read back without copies.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct LoggedVote<'v> {
-    pub(crate) site: &'v str,
+pub struct LoggedVote<'v> {
+    pub site: &'v str,
     check: Option<&'v str>,
     verdict: &'v str,
-    pub(crate) observed_ms: i64,
-    pub(crate) valid_until_ms: Option<i64>,
+    pub observed_ms: i64,
+    pub valid_until_ms: Option<i64>,
     #[serde(borrow)]
-    pub(crate) event: Option<LoggedEvent<'v>>,
+    pub event: Option<LoggedEvent<'v>>,
     /// As JSON; empty if there are none.
     more_fields: &'v str,
 }
 
 /// The fields are those of [`Event`].
 #[derive(Serialize, Deserialize)]
-pub(crate) struct LoggedEvent<'v> {
-    pub(crate) needed: u8,
-    pub(crate) within_ms: i64,
+pub struct LoggedEvent<'v> {
+    pub needed: u8,
+    pub within_ms: i64,
     has_window: bool,
-    pub(crate) is_attack: bool,
-    pub(crate) is_proxy: bool,
-    pub(crate) forwards: bool,
-    pub(crate) status: Option<u16>,
-    pub(crate) is_of_access_log: bool,
-    pub(crate) client: Option<&'v str>,
-    pub(crate) path: Option<&'v str>,
-    pub(crate) rule: Option<&'v str>,
+    pub is_attack: bool,
+    pub is_proxy: bool,
+    pub forwards: bool,
+    pub status: Option<u16>,
+    pub is_of_access_log: bool,
+    pub client: Option<&'v str>,
+    pub path: Option<&'v str>,
+    pub rule: Option<&'v str>,
 }
 
 impl Vote {
     /// Appends the vote as a [`LoggedVote`] about `site`, and returns its hash, which chooses the sample of requests.
-    pub(crate) fn write_logged(&self, site: &str, to: &mut Vec<u8>) -> u64 {
+    pub fn write_logged(&self, site: &str, to: &mut Vec<u8>) -> u64 {
         let more_fields = self.more_fields.to_pairs();
         let logged = LoggedVote {
             site,
@@ -91,7 +91,7 @@ impl Vote {
 
 impl LoggedVote<'_> {
     /// See [`Vote::page_request`].
-    pub(crate) fn page_request(&self) -> Option<PageRequest<'_>> {
+    pub fn page_request(&self) -> Option<PageRequest<'_>> {
         let event = self.event.as_ref();
         let event = event.filter(|event| event.has_window && event.is_page())?;
         Some(PageRequest {
@@ -103,7 +103,7 @@ impl LoggedVote<'_> {
 }
 
 impl LoggedEvent<'_> {
-    pub(crate) fn is_page(&self) -> bool {
+    pub fn is_page(&self) -> bool {
         is_page(self.path, self.status, self.is_attack)
     }
 
@@ -139,7 +139,7 @@ impl LogLine<'_> {
 
 impl Hooks {
     /// Passes each line of a part of a log to `on_line`. Without a `chosen` mapping, each line gets one that understands it.
-    pub(crate) fn read_log<'m>(
+    pub fn read_log<'m>(
         &'m self,
         chosen: Option<&'m Mapping>,
         text: &str,
@@ -210,7 +210,7 @@ impl Hooks {
     }
 
     /// The vote of `agent` that was logged. `id` tells its event from others.
-    pub(crate) fn restore(&self, logged: &LoggedVote<'_>, agent: &str, id: u64) -> Option<Vote> {
+    pub fn restore(&self, logged: &LoggedVote<'_>, agent: &str, id: u64) -> Option<Vote> {
         Some(Vote {
             slot: Slot {
                 object: logged.site.to_owned(),

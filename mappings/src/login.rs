@@ -2,14 +2,14 @@
 
 /// A user or token of the access file.
 #[derive(Debug, Clone)]
-pub(crate) struct Login {
-    pub(crate) name: String,
+pub struct Login {
+    pub name: String,
     /// The further agents for which it may report. A name that ends with `*` is a prefix.
-    pub(crate) agents: Vec<String>,
+    pub agents: Vec<String>,
 }
 
 impl Login {
-    pub(crate) fn may_report_as(&self, agent: &str) -> bool {
+    pub fn may_report_as(&self, agent: &str) -> bool {
         agent == self.name
             || self
                 .agents

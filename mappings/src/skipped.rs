@@ -21,23 +21,18 @@ const MAX_PART_BYTES: usize = 1_000;
 
 /// What one mapping has decided about earlier records.
 #[derive(Default)]
-pub(crate) struct SkipCache {
+pub struct SkipCache {
     /// By the deciding fields, as JSON.
     is_skipped: HashMap<Vec<u8>, bool>,
     /// The deciding fields of the present record.
     part: Vec<u8>,
     /// The agents that were heard. Each is added only for the first record with a combination.
-    pub(crate) speakers: Speakers,
+    pub speakers: Speakers,
 }
 
 impl SkipCache {
     /// Is `json` a single object that the mapping understands and skips? If not, the usual stages must read it.
-    pub(crate) fn skips(
-        &mut self,
-        mapping: &Mapping,
-        json: &str,
-        request: &HookRequest<'_>,
-    ) -> bool {
+    pub fn skips(&mut self, mapping: &Mapping, json: &str, request: &HookRequest<'_>) -> bool {
         let Some(paths) = &mapping.skip_paths else {
             return false;
         };

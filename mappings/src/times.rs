@@ -18,7 +18,7 @@ const FORMATS: [&str; 6] = [
 ];
 
 /// A time in ms since 1970. Without a zone, it is in UTC. Without a year, it is the one that is nearest to `now_ms`.
-pub(crate) fn parse(text: &str, now_ms: i64) -> Option<i64> {
+pub fn parse(text: &str, now_ms: i64) -> Option<i64> {
     let text = text.trim().trim_matches(['[', ']']);
     if let Ok(number) = text.parse::<f64>() {
         return of_number(number);

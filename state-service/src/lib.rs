@@ -8,32 +8,22 @@
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-mod agents;
 mod api;
-mod backtest;
 mod budget;
 mod cli;
 mod cluster;
-mod config;
-mod copier;
-mod dead_letters;
-mod hooks;
-mod incidents;
+mod health;
+mod intake;
 #[doc(hidden)]
 pub mod metrics;
 mod objects;
-mod offline;
 pub mod processor;
 mod server;
-mod snapshot;
-mod sources;
-mod verify;
-mod watch;
+mod tools;
 
 #[cfg(feature = "site-attack")]
 #[doc(hidden)]
 pub use cli::files::main_with_files;
 pub use cli::main;
 pub use common::process::shutdown::Shutdown;
-pub use config::Config;
-pub use server::scenario::run;
+pub use server::{config::Config, scenario::run};

@@ -1,4 +1,4 @@
-//! The metrics of objects and HTTP requests. The engine defines its own in [`engine::metrics`].
+//! The metrics of objects and HTTP requests. The engine defines its own in [`streams::metrics`].
 
 use std::collections::BTreeMap;
 

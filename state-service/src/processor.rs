@@ -14,15 +14,15 @@ use common::{
         shutdown::Shutdown,
     },
 };
-use engine::{service::Service, voting::snapshot::Vocabulary};
+use engine::service::Service;
+use mappings::Hooks;
+use voting::snapshot::Vocabulary;
 
 use crate::{
     cli::{CliCommand, Invocation, reject_other_scenario},
-    config::Common,
-    hooks::Hooks,
-    offline::kind::{RowConverter, StateKind, ValueConverter},
-    server,
-    sources::{SourceSetting, Sources},
+    intake::sources::{SourceSetting, Sources},
+    server::{self, config::Common},
+    tools::offline::kind::{RowConverter, StateKind, ValueConverter},
 };
 
 /// Processes the records in the topic `<application id>.reports`, and serves a REST API from any instance

@@ -16,6 +16,7 @@
 pub mod instance;
 pub mod kafka;
 pub mod membership;
+pub mod metrics;
 pub mod restore;
 pub mod service;
 pub mod store;

@@ -4,7 +4,7 @@ use common::process::metrics::{Metric, MetricKind};
 
 macro_rules! metrics {
     ($($constant:ident = $kind:ident $name:literal, $help:literal;)+) => {
-        $(#[doc = $help] pub(crate) const $constant: &str = $name;)+
+        $(#[doc = $help] pub const $constant: &str = $name;)+
         /// All metrics of the engine.
         pub const METRICS: &[Metric] = &[
             $(Metric::new($name, MetricKind::$kind, $help)),+
@@ -74,14 +74,14 @@ metrics! {
 /// What an epoch adds to each counter. The counts belong to the epoch's outputs. So they reach the metrics with its commit,
 /// and are dropped with the outputs of an abort or a replay.
 #[derive(Debug, Default)]
-pub(crate) struct ResultCounts {
-    pub(crate) transitions: u64,
-    pub(crate) expired_votes: u64,
-    pub(crate) forgotten_objects: u64,
-    pub(crate) repeated_reports: u64,
-    pub(crate) outdated_reports: u64,
-    pub(crate) late_reports: u64,
-    pub(crate) signature_failures: u64,
+pub struct ResultCounts {
+    pub transitions: u64,
+    pub expired_votes: u64,
+    pub forgotten_objects: u64,
+    pub repeated_reports: u64,
+    pub outdated_reports: u64,
+    pub late_reports: u64,
+    pub signature_failures: u64,
     pub(crate) misrouted_records: u64,
 }
 

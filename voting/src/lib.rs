@@ -1,7 +1,7 @@
 //! The vote: one trusted state per object, decided by the latest report of each agent.
 //!
 //! Authors of scenarios need only [`scenario`]. The rest is for the program that hosts a scenario. Each folder imports
-//! only from those above it in this table, and from the lower layers of the [runtime](crate::runtime):
+//! only from those above it in this table, and from the lower layers of the [runtime](streams):
 //!
 //! | | |
 //! |---|---|
@@ -23,4 +23,4 @@ mod rules;
 pub mod scenario;
 pub mod silences;
 pub mod snapshot;
-pub(crate) mod votes;
+pub mod votes;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use common::schema::{ObjectState, Severity, UNDETERMINED, Verdict as _};
+use voting::{object::silent::SILENT_AGENTS, scenario::Scenario};
 
 use super::TestDriver;
-use crate::voting::{object::silent::SILENT_AGENTS, scenario::Scenario};
 
 /// Number of histories in a comparison.
 const HISTORIES: u64 = 50;

@@ -79,14 +79,11 @@ use common::{
         DeleteObject, IncidentEvent, ObjectState, SetAcknowledgement, SetSilence, SetState,
     },
 };
-
-use crate::{
-    runtime::task::epoch::Destination,
-    voting::{
-        object::StoredObject,
-        processor::{Codecs, ScenarioProcessor, routine::Routine, view},
-        scenario::{Scenario, checked_opinion},
-    },
+use streams::task::epoch::Destination;
+use voting::{
+    object::StoredObject,
+    processor::{Codecs, ScenarioProcessor, routine::Routine, view},
+    scenario::{Scenario, checked_opinion},
 };
 
 mod histories;
@@ -122,7 +119,11 @@ fn command_id(index: usize) -> u32 {
 pub const MAX_SKEW_MS: i64 = 10_000;
 
 /// One partition of a scenario, without Kafka: a [`ProcessorDriver`] that also knows reports, commands and states.
-pub type TestDriver<S> = ProcessorDriver<ScenarioProcessor<S>>;
+pub type TestDriver<S> = ProcessorDriver<ScenarioProcessor<S>, ForScenario>;
+
+/// The `Kind` of a [`TestDriver`].
+#[doc(hidden)]
+pub enum ForScenario {}
 
 impl<S: Scenario> TestDriver<S> {
     /// Creates a driver that starts at `now_ms` (since 1970).
@@ -317,8 +318,7 @@ impl<S: Scenario> TestDriver<S> {
             let row = self.row(&id)?;
             Some((id.into_owned(), row))
         };
-        get(object_id.into())
-            .or_else(|| get(crate::voting::processor::keys::key_of::<S>(object_id)))
+        get(object_id.into()).or_else(|| get(voting::processor::keys::key_of::<S>(object_id)))
     }
 
     /// Commits, and returns the state of an object as a query would.

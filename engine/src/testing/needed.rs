@@ -1,7 +1,8 @@
 //! Compares the number of agents that the watchdog takes for necessary with real votes.
 
+use voting::{processor::view::agents_for_alarm, scenario::Scenario};
+
 use super::{TestDriver, rules::parse};
-use crate::voting::{processor::view::agents_for_alarm, scenario::Scenario};
 
 /// Checks that `expected` agents raise an alarm under the rules in `flags`, and that the watchdog knows that number. The agents
 /// `a`, `b`, … send `report(agent_id, now_ms)` about `object_id` in turn, until it has one of the verdicts in `alarms`.

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::CString,
+    marker::PhantomData,
     path::Path,
     sync::{Arc, atomic::AtomicU8},
 };
@@ -13,9 +14,7 @@ use common::{
     schema::{self, DeadLetter, SetValue},
 };
 use serde::{Serialize, de::DeserializeOwned};
-
-use super::log::{EventLog, LogEntry};
-use crate::runtime::{
+use streams::{
     kafka::headers::{Headers, ORIGINAL_TIME},
     service::{NamedStore, Rejected, Service, hosted},
     store::{
@@ -33,6 +32,8 @@ use crate::runtime::{
     },
 };
 
+use super::log::{EventLog, LogEntry};
+
 /// Schema ids of outputs.
 pub(super) const STATE: u32 = 5;
 const DEAD_LETTER: u32 = 6;
@@ -44,7 +45,11 @@ const FIRST_OF_RECORDS: u32 = 1_000;
 ///
 /// The methods panic if they are used incorrectly or if the task fails. If a test fails, the history is printed as a
 /// table.
-pub struct ProcessorDriver<P: TaskProcessor> {
+///
+/// Leave `Kind` out. It keeps the methods for services apart from those of a [`TestDriver`](super::TestDriver), some of which have
+/// the same names.
+pub struct ProcessorDriver<P: TaskProcessor, Kind = ()> {
+    kind: PhantomData<Kind>,
     pub(crate) task: Task<P>,
     create: Arc<dyn Fn() -> P + Send + Sync>,
     pub(crate) settings: TaskSettings,
@@ -68,7 +73,7 @@ pub struct ProcessorDriver<P: TaskProcessor> {
 }
 
 /// Prints the history if the test fails.
-impl<P: TaskProcessor> Drop for ProcessorDriver<P> {
+impl<P: TaskProcessor, Kind> Drop for ProcessorDriver<P, Kind> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", self.history());
@@ -162,7 +167,9 @@ impl<P: TaskProcessor> ProcessorDriver<P> {
     pub fn of_processor(create: impl Fn() -> P + Send + Sync + 'static, now_ms: i64) -> Self {
         Self::with_registry(Registry::offline(), create, now_ms, as_json)
     }
+}
 
+impl<P: TaskProcessor, Kind> ProcessorDriver<P, Kind> {
     pub(super) fn with_registry(
         registry: Registry,
         create: impl Fn() -> P + Send + Sync + 'static,
@@ -185,6 +192,7 @@ impl<P: TaskProcessor> ProcessorDriver<P> {
         let layout = Arc::new(AtomicU8::new(OBJECT_LAYOUT));
         let task = Task::new(0, settings.clone(), create(), Arc::new(store), 0);
         Self {
+            kind: PhantomData,
             task: task.expect("a store").with_layout(Arc::clone(&layout)),
             create: Arc::new(create),
             settings,
@@ -354,7 +362,7 @@ impl<P: TaskProcessor> ProcessorDriver<P> {
     /// Panics if the name has a zero byte.
     pub fn header(&mut self, name: &str, value: &[u8]) -> &mut Self {
         let name = CString::new(name).expect("the name of a header");
-        self.headers.0.push((name, Some(value.to_vec())));
+        self.headers.push(name, Some(value.to_vec()));
         self
     }
 

@@ -1,8 +1,7 @@
 //! Builds a scenario's rules for a test in the same way as the service does.
 
 use clap::{Args as _, Command, FromArgMatches as _};
-
-use crate::voting::scenario::{Scenario, SharedFlags};
+use voting::scenario::{Scenario, SharedFlags};
 
 /// The rules that the service would have with these flags, such as `--quorum=3`. All other flags have their defaults, which an
 /// implementation of `Default` can miss. Environment variables are ignored.

@@ -5,18 +5,16 @@ use std::{collections::BTreeMap, sync::Arc};
 use parking_lot::Mutex;
 use proptest::prelude::*;
 use serde::{Deserialize, Serialize};
-
-use super::{
-    replay::{self, ReplayEnd},
-    rules_id::RulesId,
-};
-use crate::{
-    runtime::{
-        service::{Context, Encoder, Event, Failure, JsonValue, NamedStore, Processor, Service},
-        store::{OBJECT, row_key},
+use streams::{
+    service::{Context, Encoder, Event, Failure, JsonValue, NamedStore, Processor, Service},
+    store::{OBJECT, row_key},
+    task::{
+        replay::{self, ReplayEnd},
+        rules_id::RulesId,
     },
-    testing::ProcessorDriver,
 };
+
+use crate::testing::ProcessorDriver;
 
 const FIRST: NamedStore<String> = NamedStore::new("first");
 const SECOND: NamedStore<String> = NamedStore::new("first-and-more");
@@ -261,7 +259,7 @@ fn only_rules_with_another_meaning_cause_a_sweep() {
     /// Has the present rules, and counts the sweeps.
     struct Ruled(Arc<Mutex<(RulesId, u32)>>);
 
-    impl super::hooks::TaskProcessor for Ruled {
+    impl streams::task::hooks::TaskProcessor for Ruled {
         type Value = Text;
         const RAW_RECORDS: bool = true;
 

@@ -12,8 +12,7 @@ use common::{
     schema::DEAD_LETTER,
 };
 use proptest::prelude::*;
-
-use crate::runtime::{
+use streams::{
     store::{Store, StoreResources, memory::MemoryPool},
     task::{
         ProcessOutcome, Schemas, Task, TaskSettings,

@@ -6,7 +6,7 @@ use minijinja::{Environment, Expression, UndefinedBehavior};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{filters, providers};
-use crate::hooks::split::document::Node;
+use crate::split::document::Node;
 
 /// The only names that an expression may use. Without `range` and other functions, an expression has no way to loop
 /// over anything but the item, the tables and its own literals.

@@ -11,7 +11,7 @@ use super::{
     SkipRule, SlotRule, VerdictRule, expression::fingerprint, line::LinePatterns,
     selectors::Selectors, tables::Tables,
 };
-use crate::hooks::split::paths::ReadPaths;
+use crate::split::paths::ReadPaths;
 
 /// The keys as they are written.
 #[derive(Default, Deserialize)]

@@ -4,7 +4,7 @@ use std::{borrow::Cow, net::IpAddr};
 
 use minijinja::{Value, value::ValueKind};
 
-use crate::hooks::split::document::Node;
+use crate::split::document::Node;
 
 pub(crate) fn field(value: &Value, name: &str) -> Value {
     value.get_attr(name).unwrap_or_default()

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
 use super::{Mapping, VerdictRule, catalogue::Catalogue};
-use crate::objects::fields::Fields;
+use crate::fields::Fields;
 
 impl Catalogue {
     /// One sentence for each of the user's mappings whose reports cannot be read as `R`.

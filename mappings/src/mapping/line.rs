@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::selectors::as_list;
-use crate::hooks::split::{document::Node, pattern::compile};
+use crate::split::{document::Node, pattern::compile};
 
 #[derive(Debug)]
 struct LinePattern {

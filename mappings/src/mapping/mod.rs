@@ -24,8 +24,8 @@ mod tables;
 pub(super) mod terms;
 
 #[derive(Debug)]
-pub(crate) struct Mapping {
-    pub(crate) name: String,
+pub struct Mapping {
+    pub name: String,
     pub(super) format: ItemFormat,
     pub(super) skip: SkipRule,
     pub(super) slot: SlotRule,
@@ -35,16 +35,16 @@ pub(crate) struct Mapping {
     pub(super) kind: Kind,
     tables: Tables,
     /// What its pointers and expressions read of a JSON value.
-    pub(crate) paths: ReadPaths,
+    pub paths: ReadPaths,
     /// The part of that which decides whether a value is skipped. `None` if the mapping skips nothing, or needs more of skipped values.
     pub(super) skip_paths: Option<ReadPaths>,
     /// Changes with the text of its file, and with that of its tables.
-    pub(crate) fingerprint: String,
+    pub fingerprint: String,
 }
 
 impl Mapping {
     /// Is each element of an array in the body one item? If not, `items` says where the items are.
-    pub(crate) fn splits_arrays(&self) -> bool {
+    pub fn splits_arrays(&self) -> bool {
         !matches!(self.format.shape, ItemShape::List(_))
     }
 
@@ -52,20 +52,20 @@ impl Mapping {
         !matches!(self.format.shape, ItemShape::Line(_))
     }
 
-    pub(crate) fn names_agent(&self) -> bool {
+    pub fn names_agent(&self) -> bool {
         !self.slot.agent.is_empty()
     }
 
-    pub(crate) fn has_events(&self) -> bool {
+    pub fn has_events(&self) -> bool {
         matches!(self.kind, Kind::Events(_))
     }
 
     /// Does its tool repeat alerts without saying how often?
-    pub(crate) fn has_repeats(&self) -> bool {
+    pub fn has_repeats(&self) -> bool {
         matches!(&self.kind, Kind::Alerts(rule) if rule.repeat_interval_ms.is_some())
     }
 
-    pub(crate) fn is_of_access_log(&self) -> bool {
+    pub fn is_of_access_log(&self) -> bool {
         matches!(&self.kind, Kind::Events(rule) if rule.has_ordinary_requests())
     }
 

@@ -16,8 +16,8 @@ use super::{
     tables::Tables,
 };
 use crate::{
-    hooks::split::document::{Node, NodeRef},
-    objects::times,
+    split::document::{Node, NodeRef},
+    times,
 };
 
 /// What selectors need to know besides an item.

@@ -10,7 +10,7 @@ use super::{
     vote::{NoVote, Slot, Vote},
     warning::WarningCause,
 };
-use crate::hooks::mapping::{AlertRule, terms::RankedVerdict};
+use crate::mapping::{AlertRule, terms::RankedVerdict};
 
 /// A recovery ends an alert within this time after its last failed probe, in ms. Probes and rules run about once a minute. In
 /// contrast, the alert of a dead Prometheus ends after at least four minutes.

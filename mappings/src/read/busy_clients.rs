@@ -14,7 +14,7 @@ const MAX_DIRECT_MINUTES: u8 = 30;
 
 /// A request for a page.
 #[derive(Clone, Copy)]
-pub(crate) struct PageRequest<'r> {
+pub struct PageRequest<'r> {
     pub(crate) client: &'r str,
     /// Is the client a proxy, or does it say that it asks for others?
     pub(crate) may_be_proxy: bool,
@@ -24,7 +24,7 @@ pub(crate) struct PageRequest<'r> {
 
 /// What is known about the sender of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SenderLoad {
+pub enum SenderLoad {
     Ordinary,
     BusyClient,
     /// It is busy, but most of the site's visitors come through proxies, so it probably stands for many of them.
@@ -42,7 +42,7 @@ struct Minute {
 
 /// The busiest clients of one site.
 #[derive(Debug, Default)]
-pub(crate) struct BusyClients {
+pub struct BusyClients {
     /// The one that was used last comes last.
     minutes: Vec<Minute>,
     /// Rises with each minute in which most visitors came directly, and falls with each other one. Any client can claim to be a proxy,
@@ -52,7 +52,7 @@ pub(crate) struct BusyClients {
 
 impl BusyClients {
     /// Counts a request, and judges its sender by the requests so far.
-    pub(crate) fn add(&mut self, request: PageRequest<'_>) -> SenderLoad {
+    pub fn add(&mut self, request: PageRequest<'_>) -> SenderLoad {
         let number = request.at_ms.div_euclid(60_000);
         let mut minute = self.take_minute(number);
         minute.clients.add(request.client);

@@ -9,7 +9,7 @@ use common::{http::proxies, schema::events::EventDetails};
 use ipnet::IpNet;
 
 use super::texts::check_id;
-use crate::hooks::mapping::{EventRule, selectors::BodyItem};
+use crate::mapping::{EventRule, selectors::BodyItem};
 
 const PRIVATE: &str =
     "127.0.0.0/8 10.0.0.0/8 172.16.0.0/12 192.168.0.0/16 100.64.0.0/10 ::1/128 fc00::/7 fe80::/10";
@@ -94,7 +94,7 @@ impl Proxies {
 }
 
 /// Reads a value of `--trusted-proxy`.
-pub(crate) fn parse_proxy(text: &str) -> Result<IpNet, &'static str> {
+pub fn parse_proxy(text: &str) -> Result<IpNet, &'static str> {
     let text = text.trim();
     let network = text
         .parse()

@@ -12,8 +12,8 @@ use super::{
     warning::{USUAL_DELAY_MS, WarningCause},
 };
 use crate::{
-    hooks::mapping::{EventRule, selectors::BodyItem, terms::RankedVerdict},
-    objects::fields::Fields,
+    fields::Fields,
+    mapping::{EventRule, selectors::BodyItem, terms::RankedVerdict},
 };
 
 /// An event that is older than this when it arrives does not count; in ms.

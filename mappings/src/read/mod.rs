@@ -16,7 +16,7 @@ use super::mapping::{
     selectors::{BodyItem, Selectors},
     terms::{RankedVerdict, ScenarioTerms},
 };
-use crate::objects::fields::Fields;
+use crate::fields::Fields;
 
 mod alerts;
 pub(super) mod busy_clients;

@@ -5,24 +5,24 @@ use std::{fmt, str::FromStr};
 use serde::{Deserialize, Deserializer, de::Error as _};
 
 /// Maximum number of sites with a number of their own. Each line is compared with all of them.
-pub(crate) const MAX_OWN_LEVELS: usize = 50;
+pub const MAX_OWN_LEVELS: usize = 50;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PerSite<T> {
+pub struct PerSite<T> {
     /// For the sites that are not listed.
-    pub(crate) others: T,
-    pub(crate) sites: Vec<(String, T)>,
+    pub others: T,
+    pub sites: Vec<(String, T)>,
 }
 
 impl<T: Copy + Ord> PerSite<T> {
-    pub(crate) fn all(number: T) -> Self {
+    pub fn all(number: T) -> Self {
         Self {
             others: number,
             sites: Vec::new(),
         }
     }
 
-    pub(crate) fn of(&self, site: &str) -> T {
+    pub fn of(&self, site: &str) -> T {
         let own = self
             .sites
             .iter()
@@ -30,7 +30,7 @@ impl<T: Copy + Ord> PerSite<T> {
         own.map_or(self.others, |(_, number)| *number)
     }
 
-    pub(crate) fn numbers(&self) -> impl Iterator<Item = T> {
+    pub fn numbers(&self) -> impl Iterator<Item = T> {
         self.sites
             .iter()
             .map(|(_, number)| *number)
@@ -41,7 +41,7 @@ impl<T: Copy + Ord> PerSite<T> {
         self.numbers().fold(self.others, T::min)
     }
 
-    pub(crate) fn map(&self, change: impl Fn(T) -> T) -> Self {
+    pub fn map(&self, change: impl Fn(T) -> T) -> Self {
         let sites = self
             .sites
             .iter()

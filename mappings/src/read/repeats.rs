@@ -21,7 +21,7 @@ const MAX_AGENTS: usize = 100;
 
 /// What a message says about the repeats of its agents.
 #[derive(Debug, Default)]
-pub(crate) struct MessageDigest {
+pub struct MessageDigest {
     /// For each agent: the sum of the hashes of its votes, and whether one of them is an alert.
     agents: BTreeMap<String, (u64, bool)>,
     /// An item without a vote may have changed, and so have caused the message.

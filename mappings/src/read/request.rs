@@ -8,36 +8,36 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 
 use super::{clients::Proxies, per_site::PerSite};
 use crate::{
-    hooks::mapping::{Mapping, duration_ms, selectors::ItemContext},
-    objects::login::Login,
+    login::Login,
+    mapping::{Mapping, duration_ms, selectors::ItemContext},
 };
 
 /// What a request says about all items of its body.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct HookOptions {
+pub struct HookOptions {
     /// Id of the object, instead of what the body says.
-    pub(crate) object: Option<String>,
+    pub object: Option<String>,
     /// Id of the agent, instead of what the body says.
-    pub(crate) agent: Option<String>,
+    pub agent: Option<String>,
     /// The number of events that make a vote, instead of what the mapping says.
     #[schemars(with = "Option<String>")]
-    pub(crate) threshold: Option<PerSite<u8>>,
+    pub threshold: Option<PerSite<u8>>,
     /// The number of requests within a minute that make a vote. By default, only very busy clients count.
-    pub(crate) requests: Option<NonZeroU32>,
+    pub requests: Option<NonZeroU32>,
     /// Like `requests`, but served or missing static files do not count.
     #[schemars(with = "Option<String>")]
-    pub(crate) pages: Option<PerSite<NonZeroU32>>,
+    pub pages: Option<PerSite<NonZeroU32>>,
     /// The interval at which the tool repeats its alerts, instead of what the mapping says; in ms.
     #[serde(default, rename = "repeat", deserialize_with = "interval_ms")]
     #[schemars(with = "Option<String>")]
-    pub(crate) repeat_ms: Option<i64>,
+    pub repeat_ms: Option<i64>,
     /// The object of items that name none. Only a backtest has one.
     #[serde(skip)]
-    pub(crate) unnamed_object: Option<String>,
+    pub unnamed_object: Option<String>,
     /// Is the body a record of a source topic? It then has neither a URL nor a login.
     #[serde(skip)]
-    pub(crate) is_of_topic: bool,
+    pub is_of_topic: bool,
 }
 
 fn interval_ms<'de, D: Deserializer<'de>>(from: D) -> Result<Option<i64>, D::Error> {
@@ -49,7 +49,7 @@ fn interval_ms<'de, D: Deserializer<'de>>(from: D) -> Result<Option<i64>, D::Err
 
 /// How events count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum EventTiming {
+pub enum EventTiming {
     /// Each is valid from its own time, and has no window. This applies while the registry lacks the schema with windows.
     Plain,
     /// Each is valid from its arrival, and has a window.
@@ -60,13 +60,13 @@ pub(crate) enum EventTiming {
 
 /// The circumstances of a request.
 #[derive(Debug)]
-pub(crate) struct HookRequest<'r> {
-    pub(crate) given: &'r HookOptions,
-    pub(crate) login: Option<&'r Login>,
+pub struct HookRequest<'r> {
+    pub given: &'r HookOptions,
+    pub login: Option<&'r Login>,
     /// The name of the service's scenario.
-    pub(crate) scenario: &'r str,
-    pub(crate) arrived_ms: i64,
-    pub(crate) timing: EventTiming,
+    pub scenario: &'r str,
+    pub arrived_ms: i64,
+    pub timing: EventTiming,
 }
 
 impl<'r> HookRequest<'r> {
@@ -113,7 +113,7 @@ pub(crate) struct LogSettings {
 }
 
 /// Reads the value of `--sites`.
-pub(crate) fn parse_sites(patterns: &[String]) -> Result<Option<ObjectPatterns>, String> {
+pub fn parse_sites(patterns: &[String]) -> Result<Option<ObjectPatterns>, String> {
     let patterns = Vec::from_iter(
         patterns
             .iter()

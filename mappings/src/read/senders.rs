@@ -13,7 +13,7 @@ use super::{
     vote::{Event, NoVote, Vote},
     warning::{USUAL_DELAY_MS, WarningCause},
 };
-use crate::hooks::mapping::{Mapping, selectors::BodyItem};
+use crate::mapping::{Mapping, selectors::BodyItem};
 
 /// So many lines of a kind in a row are no accident.
 const ATTACKS_IN_A_ROW: u8 = 10;

@@ -9,7 +9,7 @@ use super::{
     texts::{MAX_TEXT_BYTES, shortened},
     vote::NoVote,
 };
-use crate::hooks::mapping::ItemShape;
+use crate::mapping::ItemShape;
 
 /// The longest name in DNS, with a port.
 const MAX_HOST_BYTES: usize = 260;

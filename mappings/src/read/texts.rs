@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use serde_json::Value;
 
-use crate::hooks::mapping::{expression::fingerprint, selectors::as_text};
+use crate::mapping::{expression::fingerprint, selectors::as_text};
 
 /// Longer texts are cut off, in bytes. Tools put whole answers of servers into their messages.
 pub(super) const MAX_TEXT_BYTES: usize = 1_000;

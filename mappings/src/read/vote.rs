@@ -5,8 +5,8 @@ use serde_json::Value;
 
 use super::{busy_clients::PageRequest, pages::is_page};
 use crate::{
-    hooks::mapping::terms::{RankedVerdict, ScenarioTerms},
-    objects::fields::Fields,
+    fields::Fields,
+    mapping::terms::{RankedVerdict, ScenarioTerms},
 };
 
 /// The place of a vote: an agent has one for each object and check.
@@ -18,21 +18,21 @@ pub(crate) struct Slot {
 }
 
 /// What an item says. Most events of a log are never sent, so only [`Self::into_report`] makes the fields of a report.
-pub(crate) struct Vote {
+pub struct Vote {
     pub(crate) slot: Slot,
     pub(crate) verdict: RankedVerdict,
     /// The item's `time` if it `has_time`, or else its arrival, in ms since 1970.
-    pub(crate) observed_ms: i64,
+    pub observed_ms: i64,
     pub(crate) has_time: bool,
     pub(crate) began_ms: Option<i64>,
     pub(crate) valid_until_ms: Option<i64>,
-    pub(crate) event: Option<Event>,
+    pub event: Option<Event>,
     /// The report's other fields, such as those of the table `[fields]`.
     pub(crate) more_fields: Fields<'static>,
 }
 
 impl Vote {
-    pub(crate) fn object(&self) -> &str {
+    pub fn object(&self) -> &str {
         &self.slot.object
     }
 
@@ -45,7 +45,7 @@ impl Vote {
     }
 
     /// The second in which it was observed, since 1970.
-    pub(crate) fn second(&self) -> i64 {
+    pub fn second(&self) -> i64 {
         self.observed_ms.div_euclid(1_000)
     }
 
@@ -104,7 +104,7 @@ impl Vote {
 
 /// Why an item does not become a vote.
 #[derive(Debug)]
-pub(crate) enum NoVote {
+pub enum NoVote {
     /// The mapping has understood it, and skips it.
     Harmless,
     /// It is a message of the server about itself.
@@ -126,19 +126,19 @@ impl From<String> for NoVote {
 }
 
 /// What makes a report an event.
-pub(crate) struct Event {
-    pub(crate) needed: u8,
-    pub(crate) within_ms: i64,
+pub struct Event {
+    pub needed: u8,
+    pub within_ms: i64,
     pub(crate) has_window: bool,
     /// If not, it counts only as a request.
-    pub(crate) is_attack: bool,
+    pub is_attack: bool,
     /// Is an event with the same id in its details a repeat, even within one batch?
-    pub(crate) has_unique_id: bool,
+    pub has_unique_id: bool,
     /// Does its log have ordinary requests, too?
     pub(crate) is_of_access_log: bool,
     /// Does it count towards the default threshold for requests?
     pub(crate) is_of_busy_client: bool,
-    pub(crate) details: EventDetails,
+    pub details: EventDetails,
 }
 
 impl Event {

@@ -9,8 +9,8 @@ pub(super) const USUAL_DELAY_MS: i64 = 15 * 60_000;
 
 /// Something that the operator of a monitor should mend, although no report was refused.
 #[derive(Debug, Clone)]
-pub(crate) struct MonitorWarning {
-    pub(crate) agent: String,
+pub struct MonitorWarning {
+    pub agent: String,
     pub(crate) cause: WarningCause,
 }
 
@@ -44,7 +44,7 @@ pub(crate) enum WarningCause {
 
 impl MonitorWarning {
     /// Equal for warnings that differ only in their details.
-    pub(crate) fn topic(&self) -> String {
+    pub fn topic(&self) -> String {
         format!("{:?} {}", std::mem::discriminant(&self.cause), self.agent)
     }
 }

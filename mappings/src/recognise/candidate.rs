@@ -1,6 +1,6 @@
 //! Tries one mapping on one line or value.
 
-use crate::hooks::{
+use crate::{
     mapping::{
         ItemShape, Mapping,
         selectors::{BodyItem, ItemContext},

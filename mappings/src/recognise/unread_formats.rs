@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use regex_automata::meta::Regex;
 
-use crate::hooks::split::{document::NodeRef, pattern::compile};
+use crate::split::{document::NodeRef, pattern::compile};
 
 /// A pattern that only this format matches, and the advice.
 const TEXT_FORMATS: [(&str, &str); 8] = [

@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::Reduced;
-use crate::hooks::mapping::terms::Rank;
+use crate::mapping::terms::Rank;
 
 /// Orders the votes for one slot: by their rank, then by their end. Of equal votes, the first in the body wins.
 type Seriousness = (Rank, Option<i64>, Reverse<usize>);

@@ -6,7 +6,7 @@ use common::schema::events::EventSummary;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Reduced;
-use crate::hooks::read::vote::Vote;
+use crate::read::vote::Vote;
 
 /// An event with the index of its item.
 type PlacedEvent = (usize, Box<Vote>);
@@ -36,7 +36,7 @@ impl Purpose {
 }
 
 /// Reduces the votes of a backtest, and returns the oldest first.
-pub(crate) fn reduce_by_time(votes: Vec<Vote>, counts_together: bool) -> Vec<Vote> {
+pub fn reduce_by_time(votes: Vec<Vote>, counts_together: bool) -> Vec<Vote> {
     let (events, mut kept): (Vec<_>, Vec<_>) =
         votes.into_iter().partition(|vote| vote.event.is_some());
     let events = events.into_iter().map(Box::new).enumerate().collect();

@@ -16,7 +16,7 @@ pub(super) mod events;
 pub(super) mod requests;
 
 /// The items of a webhook are reduced and written in chunks of this many, so that their number needs no limit.
-pub(crate) const CHUNK_ITEMS: usize = 2_000;
+pub const CHUNK_ITEMS: usize = 2_000;
 
 /// What is left of an item: `None` if it is skipped, or what is wrong with it.
 pub(super) type Reduced = Result<Option<Vote>, String>;

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Reduced, events::keep_newest};
-use crate::hooks::{
+use crate::{
     mapping::Mapping,
     read::{
         per_site::PerSite,
@@ -24,7 +24,7 @@ use crate::hooks::{
 };
 
 /// Requests are counted within this time, in ms.
-pub(crate) const REQUEST_WINDOW_MS: i64 = 60_000;
+pub const REQUEST_WINDOW_MS: i64 = 60_000;
 /// By default, this many pages of busy clients within a minute make a vote. The usual scanners stay below it.
 const BUSY_THRESHOLD: NonZeroU32 = NonZeroU32::new(1_000).expect("it is not 0");
 /// A flood of pages lasts until it has paused for this time, in ms. A crowd near a threshold crosses it again and again, and would
@@ -41,17 +41,17 @@ const MAX_LINE_BYTES: usize = 4 << 10;
 /// The number of requests within [`REQUEST_WINDOW_MS`] that make a vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct RequestThreshold(pub(crate) NonZeroU32);
+pub struct RequestThreshold(pub NonZeroU32);
 
 impl RequestThreshold {
     /// The number of sampled requests that make a vote.
-    pub(crate) fn needed(self) -> u8 {
+    pub fn needed(self) -> u8 {
         let threshold = u8::try_from(self.0.get()).unwrap_or(u8::MAX);
         threshold.min(CheckFields::MAX_EVENTS)
     }
 
     /// Does the sample decide whether this many `requests` make a vote? It does within three standard errors.
-    pub(crate) fn is_uncertain_for(self, requests: u64) -> bool {
+    pub fn is_uncertain_for(self, requests: u64) -> bool {
         let threshold = u64::from(self.0.get());
         threshold > self.needed().into() && 10 * requests.abs_diff(threshold) <= 3 * threshold
     }
@@ -70,7 +70,7 @@ impl RequestThreshold {
 
     /// Is the request with this id in the sample? The summary of events counts by the same hash, and needs only the smallest ones. So
     /// its total is right even if most batches have no sampled request, and send nothing.
-    pub(crate) fn samples(self, id: u64) -> bool {
+    pub fn samples(self, id: u64) -> bool {
         let scaled = u64::from(EventSummary::hash_of(id)) * u64::from(self.0.get());
         scaled < u64::from(self.needed()) << u32::BITS
     }
@@ -78,38 +78,38 @@ impl RequestThreshold {
 
 /// The requests that count towards a threshold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CountedRequests {
+pub enum CountedRequests {
     /// `requests=`
     All,
     /// `pages=`
     Pages,
-    /// The default: the pages of [busy clients](crate::hooks::BusyClients).
+    /// The default: the pages of [busy clients](crate::BusyClients).
     OfBusyClients,
 }
 
 /// Which requests count, and how many of them make a vote at each site.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct RequestRule {
-    pub(crate) thresholds: PerSite<NonZeroU32>,
-    pub(crate) counted: CountedRequests,
+pub struct RequestRule {
+    pub thresholds: PerSite<NonZeroU32>,
+    pub counted: CountedRequests,
 }
 
 impl RequestRule {
-    pub(crate) fn of_requests(threshold: NonZeroU32) -> Self {
+    pub fn of_requests(threshold: NonZeroU32) -> Self {
         Self {
             thresholds: PerSite::all(threshold),
             counted: CountedRequests::All,
         }
     }
 
-    pub(crate) fn of_pages(thresholds: PerSite<NonZeroU32>) -> Self {
+    pub fn of_pages(thresholds: PerSite<NonZeroU32>) -> Self {
         Self {
             thresholds,
             counted: CountedRequests::Pages,
         }
     }
 
-    pub(crate) fn of_busy_clients() -> Self {
+    pub fn of_busy_clients() -> Self {
         Self {
             thresholds: PerSite::all(BUSY_THRESHOLD),
             counted: CountedRequests::OfBusyClients,
@@ -127,17 +127,17 @@ impl RequestRule {
         })
     }
 
-    pub(crate) fn threshold_of(&self, site: &str) -> RequestThreshold {
+    pub fn threshold_of(&self, site: &str) -> RequestThreshold {
         RequestThreshold(self.thresholds.of(site))
     }
 
     /// Its sample contains those of all sites.
-    pub(crate) fn lowest_threshold(&self) -> RequestThreshold {
+    pub fn lowest_threshold(&self) -> RequestThreshold {
         RequestThreshold(self.thresholds.lowest())
     }
 
     /// The shortest time for which a vote lasts, in ms.
-    pub(crate) fn hold_ms(&self) -> i64 {
+    pub fn hold_ms(&self) -> i64 {
         match self.counted {
             CountedRequests::All => 0,
             CountedRequests::Pages | CountedRequests::OfBusyClients => HOLD_MS,
@@ -145,7 +145,7 @@ impl RequestRule {
     }
 
     /// With `pages=`, attacks are held like floods, so that both are one incident.
-    pub(crate) fn hold_attack(&self, attack: &mut Vote) {
+    pub fn hold_attack(&self, attack: &mut Vote) {
         if self.counted == CountedRequests::Pages {
             self.hold(attack);
         }
@@ -168,7 +168,7 @@ impl RequestRule {
     }
 
     /// The vote that a sampled request makes in the check for requests; `None` if `vote` is no event.
-    pub(crate) fn vote_for(&self, vote: &Vote) -> Option<Vote> {
+    pub fn vote_for(&self, vote: &Vote) -> Option<Vote> {
         let event = vote.event.as_ref()?;
         let mut details = EventDetails::default();
         details.id = event.details.id;

@@ -5,24 +5,24 @@ use std::io::{self, ErrorKind, Read};
 use super::values::BatchValues;
 
 /// The usual size of a chunk, in bytes.
-pub(crate) const CHUNK_BYTES: usize = 256 << 10;
+pub const CHUNK_BYTES: usize = 256 << 10;
 /// Maximum size of a line or a JSON value in a file, in bytes. A hook has this limit for its body.
 const MAX_VALUE_BYTES: usize = 16 << 20;
 
-pub(crate) struct Chunk {
-    pub(crate) text: Vec<u8>,
+pub struct Chunk {
+    pub text: Vec<u8>,
     /// The number of its first line. A file begins with 1.
-    pub(crate) line: u64,
+    pub line: u64,
 }
 
-pub(crate) struct Chunks<R> {
+pub struct Chunks<R> {
     from: R,
     chunk_bytes: usize,
     max_value_bytes: usize,
     /// What has been read, and belongs to no chunk yet.
     rest: Vec<u8>,
     /// The number of the line in which `rest` begins.
-    pub(crate) line: u64,
+    pub line: u64,
     /// Did the last cut go through an array?
     is_in_array: bool,
     /// Do lines end with a carriage return alone? The first bytes decide.
@@ -32,7 +32,7 @@ pub(crate) struct Chunks<R> {
 }
 
 impl<R: Read> Chunks<R> {
-    pub(crate) fn new(from: R, chunk_bytes: usize) -> Self {
+    pub fn new(from: R, chunk_bytes: usize) -> Self {
         Self {
             from,
             chunk_bytes,
@@ -50,7 +50,7 @@ impl<R: Read> Chunks<R> {
         self
     }
 
-    pub(crate) fn next(&mut self) -> io::Result<Option<Chunk>> {
+    pub fn next(&mut self) -> io::Result<Option<Chunk>> {
         while self.end.is_none() {
             self.read_more();
             self.replace_bare_returns();
@@ -136,7 +136,7 @@ impl<R: Read> Chunks<R> {
     }
 }
 
-pub(crate) fn count_lines(text: &[u8]) -> u64 {
+pub fn count_lines(text: &[u8]) -> u64 {
     memchr::memchr_iter(b'\n', text).count() as u64
 }
 

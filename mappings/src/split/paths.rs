@@ -9,7 +9,7 @@ use serde::{
 use serde_json::value::RawValue;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum ReadPaths {
+pub enum ReadPaths {
     All,
     /// Of an object, only these fields. Any other value is read whole.
     Fields(Vec<(String, Self)>),
@@ -46,7 +46,7 @@ impl ReadPaths {
     }
 
     /// The names in all paths. Without the numbers, which can be indexes of lists.
-    pub(crate) fn names(&self) -> BTreeSet<&str> {
+    pub fn names(&self) -> BTreeSet<&str> {
         let mut names = BTreeSet::new();
         if let Self::Fields(fields) = self {
             for (name, paths) in fields {
@@ -59,7 +59,7 @@ impl ReadPaths {
     }
 
     /// Appends these parts of `json` to `out`, as JSON. Fails unless `json` is a single object.
-    pub(crate) fn extract(&self, json: &str, out: &mut Vec<u8>) -> serde_json::Result<()> {
+    pub fn extract(&self, json: &str, out: &mut Vec<u8>) -> serde_json::Result<()> {
         let Self::Fields(wanted) = self else {
             return Err(serde_json::Error::custom("there is nothing to leave out"));
         };

@@ -9,7 +9,7 @@ const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// The places of the values in a body: one value, an array, a value on each line, or values in a row. Text that is not JSON
 /// is a value, too. In UTF-8, each place begins and ends between two characters.
-pub(crate) struct BatchValues<'b> {
+pub struct BatchValues<'b> {
     body: &'b [u8],
     at: usize,
     /// Are the elements of an array values, or the whole array?
@@ -20,7 +20,7 @@ pub(crate) struct BatchValues<'b> {
 }
 
 impl<'b> BatchValues<'b> {
-    pub(crate) fn new(body: &'b [u8], splits_arrays: bool) -> Self {
+    pub fn new(body: &'b [u8], splits_arrays: bool) -> Self {
         Self {
             body,
             at: 0,

@@ -84,7 +84,7 @@ fn values() -> impl Strategy<Value = Value> {
 fn apply(mapping: &Mapping, body: &Value) {
     let request = HookRequest {
         given: &serde_json::from_value(json!({"requests": 1})).unwrap(),
-        login: Some(&crate::objects::login::Login {
+        login: Some(&login::Login {
             name: "agent".to_owned(),
             agents: vec!["a*".to_owned()],
         }),

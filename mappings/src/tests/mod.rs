@@ -41,7 +41,7 @@ fn site_down() -> Hooks {
 
 struct MappedBody {
     reports: Vec<Result<Option<ReportFields>, String>>,
-    warnings: Vec<(usize, MonitorWarning)>,
+    pub warnings: Vec<(usize, MonitorWarning)>,
 }
 
 fn map(
@@ -391,7 +391,7 @@ fn copies_of_the_shipped_mappings_fit_each_scenario() {
 
 #[test]
 fn the_example_of_the_manual_works() {
-    let manual = include_str!("../../../../docs/reference/mappings.md");
+    let manual = include_str!("../../../docs/reference/mappings.md");
     let block = |kind: &str| {
         manual
             .split(kind)

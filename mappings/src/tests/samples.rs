@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use super::{delivery::wrapped_twice, firewalls::ours, *};
-use crate::hooks::mapping::Kind;
+use crate::mapping::Kind;
 
 struct Sample {
     line: String,
@@ -11,7 +11,7 @@ struct Sample {
 }
 
 fn samples_of(mapping: &Mapping) -> Vec<Sample> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("mappings/samples");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("bundled/samples");
     let text = fs::read_to_string(folder.join(format!("{}.txt", mapping.name))).unwrap_or_default();
     let is_comment = |line: &str| line.is_empty() || line.starts_with("# ");
     let lines = Vec::from_iter(text.lines().filter(|line| !is_comment(line)));

@@ -15,7 +15,7 @@ fn votes_with(mapping: &str, query: Value, body: &Value) -> Vec<String> {
 
 #[test]
 fn a_mapping_for_one_item_keeps_its_meaning() {
-    let mapping = include_str!("../../../../tests/data/0.3/uptime-kuma.toml");
+    let mapping = include_str!("../../../tests/data/0.3/uptime-kuma.toml");
     for (changes, expected) in [
         (json!({}), "https://shop berlin DOWN timeout timeout"),
         (
@@ -32,7 +32,7 @@ fn a_mapping_for_one_item_keeps_its_meaning() {
 
 #[test]
 fn a_mapping_for_a_list_keeps_its_meaning() {
-    let mapping = include_str!("../../../../tests/data/0.3/alertmanager.toml");
+    let mapping = include_str!("../../../tests/data/0.3/alertmanager.toml");
     let resolved = json!({"status": "resolved", "labels": {"instance": "b"}});
     let body = json!({"alerts": [alert(&json!({})), alert(&resolved)]});
     assert_eq!(

@@ -1,7 +1,7 @@
 //! The events of Amazon CloudWatch Logs.
 
 use super::texts;
-use crate::hooks::split::document::NodeRef;
+use crate::split::document::NodeRef;
 
 /// Is this the message with which CloudWatch tests a subscription?
 pub(super) fn is_test(value: NodeRef<'_>) -> bool {

@@ -7,7 +7,7 @@ use common::process::text::is_gzip;
 use flate2::read::MultiGzDecoder;
 
 use super::texts;
-use crate::hooks::split::document::NodeRef;
+use crate::split::document::NodeRef;
 
 /// Maximum size of an unpacked record of Firehose, in bytes. CloudWatch puts about 1 MB into one.
 pub(crate) const MAX_RECORD_BYTES: usize = 4 << 20;
@@ -17,7 +17,7 @@ pub(super) fn records(value: NodeRef<'_>) -> Option<Vec<&str>> {
 }
 
 /// Does `body` seem to have a record in gzip, so that it is larger than it looks?
-pub(crate) fn has_packed_record(body: &str) -> bool {
+pub fn has_packed_record(body: &str) -> bool {
     /// The first bytes of gzip, in Base64.
     const GZIP: &str = "\"H4sI";
     body.contains(GZIP)

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use regex_automata::meta::Regex;
 
-use crate::hooks::split::pattern::compile;
+use crate::split::pattern::compile;
 
 /// A line without its first prefix; `None` if it has none. A time can be a prefix or a part of the line, so the caller tries both.
 pub(crate) fn without_prefix(line: &str) -> Option<&str> {

@@ -1,7 +1,7 @@
 //! The JSON objects in which log shippers put a line.
 
 use super::Content;
-use crate::hooks::split::document::NodeRef;
+use crate::split::document::NodeRef;
 
 /// The fields that have one line: of Vector and Filebeat, Filebeat if it has parsed JSON, Fluent Bit and Docker, journald and syslog-ng, Elastic's modules, CloudWatch
 /// Logs Insights, and Google's Cloud Logging.

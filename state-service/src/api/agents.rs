@@ -14,6 +14,7 @@ use common::{
     process::time::now_ms,
     schema::{MuteAgent, UnmuteAgent, urls::hide_queries},
 };
+use mappings::login::Login;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -25,15 +26,12 @@ use super::{
     extract::{App, Params, PathParam, WriteRequest},
 };
 use crate::{
-    agents::{
+    cluster::gather::GatherScope,
+    health::{
         list::{AgentList, InstanceAgents},
         senders::Sender,
     },
-    cluster::gather::GatherScope,
-    objects::{
-        commands::{CommandArguments, expiry},
-        login::Login,
-    },
+    objects::commands::{CommandArguments, expiry},
 };
 
 /// How long a mute lasts unless the operator says otherwise, in ms. A forgotten mute would hide alarms forever.

@@ -11,12 +11,13 @@ use tokio::sync::watch::Receiver;
 
 use super::scenarios::InstalledScenarios;
 use crate::{
-    agents::{AgentService, senders::SenderLog},
     budget::HttpBudget,
     cluster::Cluster,
-    incidents::IncidentService,
-    objects::{ObjectService, values::ValueService},
-    watch::feed::TransitionFeed,
+    health::{AgentService, senders::SenderLog},
+    objects::{
+        ObjectService, incidents::IncidentService, values::ValueService,
+        watch::feed::TransitionFeed,
+    },
 };
 
 /// How far the service has started.

@@ -4,8 +4,8 @@ use axum::http::StatusCode;
 use common::http::Problem;
 
 use crate::{
-    cluster::ClusterError, incidents::IncidentError, objects::ObjectError,
-    watch::watcher::WatchError,
+    cluster::ClusterError,
+    objects::{ObjectError, incidents::IncidentError, watch::watcher::WatchError},
 };
 
 pub(super) type ApiResult<T> = Result<T, Problem>;

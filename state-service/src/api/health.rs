@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use axum::{Extension, Json, extract::State};
 use common::http::{Problem, access::Caller};
-use engine::runtime::instance::query::ClusterView;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use streams::instance::query::ClusterView;
 
 use super::{context::ApiContext, error::ApiResult, extract::Params};
 use crate::cluster::{ClusterError, lag};
@@ -148,7 +148,7 @@ pub(super) async fn cluster<A>(
 
 #[cfg(test)]
 mod tests {
-    use engine::runtime::instance::query::{InstanceView, TaskView};
+    use streams::instance::query::{InstanceView, TaskView};
 
     use super::*;
 

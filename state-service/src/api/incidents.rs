@@ -15,13 +15,11 @@ use super::{
     error::ApiResult,
     extract::{App, Params, PathParam},
 };
-use crate::{
+use crate::objects::{
+    filter::IdFilter,
     incidents::selection::{IncidentPage, IncidentQuery, IncidentStatus},
-    objects::{
-        filter::IdFilter,
-        list::{MAX_PAGE_SIZE, VerdictFilter},
-        read::check_id,
-    },
+    list::{MAX_PAGE_SIZE, VerdictFilter},
+    read::check_id,
 };
 
 /// Query parameters of a request for a list of incidents.

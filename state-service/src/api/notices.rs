@@ -18,7 +18,7 @@ use super::{
     error::ApiResult,
     extract::Params,
 };
-use crate::config::with_scheme;
+use crate::cluster::client::with_scheme;
 
 /// Timeout of a request to a notifier.
 const NOTIFIER_TIMEOUT: Duration = Duration::from_secs(2);

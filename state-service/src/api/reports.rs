@@ -6,6 +6,10 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use common::{avro::recording, http::Problem, process::time::now_ms, schema::CheckFields};
+use mappings::{
+    HookBody, HookOptions, HookRequest, MappedBody, Mapping, PerSite, ReportFields, Speakers,
+    fields::Fields, has_packed_record, login::Login,
+};
 use schemars::JsonSchema;
 use serde::{Serialize, de::IgnoredAny};
 use serde_json::{Value, value::RawValue};
@@ -18,18 +22,9 @@ use super::{
     upload::{MAX_HOOK_BODY_BYTES, too_large},
 };
 use crate::{
-    agents::senders::Sender,
-    hooks::{
-        HookBody, HookOptions, HookRequest, MappedBody, Mapping, PerSite, ReportFields, Speakers,
-        has_packed_record,
-    },
-    objects::{
-        ObjectError, ObjectService,
-        execute::WriteReceipt,
-        fields::Fields,
-        ingest::{BatchOrigin, Ingested, Item, MAX_REPORTS, OnItem, named_agent},
-        login::Login,
-    },
+    health::senders::Sender,
+    intake::requests::{BatchOrigin, Ingested, Item, MAX_REPORTS, OnItem, named_agent},
+    objects::{ObjectError, ObjectService, execute::WriteReceipt},
 };
 
 /// Body of the answer to a request with reports.

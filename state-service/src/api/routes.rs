@@ -20,6 +20,7 @@ use common::{
     },
 };
 use futures_util::future::BoxFuture;
+use mappings::HookOptions;
 
 use super::{
     agents::{self, AgentOptions},
@@ -39,12 +40,11 @@ use super::{
     page, reports, scenarios, silences, watch,
 };
 use crate::{
-    agents::{INTERNAL_PATH, list::AgentList},
     cluster::{batches, client::HOP, read::ObjectRead},
-    hooks::HookOptions,
-    incidents::{selection::IncidentPage, timeline::Timeline},
+    health::{INTERNAL_PATH, list::AgentList},
     objects::{
         idn::NamedState,
+        incidents::{selection::IncidentPage, timeline::Timeline},
         list::{ListItem as _, Page},
         plain_list::PART_PATH,
         read::{History, ReportView, check_id},

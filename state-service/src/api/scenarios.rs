@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::extract::App;
-use crate::{config::PageLink, objects::example::ExampleReport};
+use crate::objects::example::ExampleReport;
 
 /// The scenarios of an installation, in the order of `--installed-scenarios`.
 #[derive(Debug, Clone, Serialize, JsonSchema)]
@@ -67,4 +67,28 @@ pub(super) async fn describe(app: App) -> Json<ScenarioDescription> {
         report_schema: serde_json::from_str(scenario.report_schema().text()).unwrap_or_default(),
         example: ExampleReport::of(scenario),
     })
+}
+
+/// A link from the page to another one.
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+pub(crate) struct PageLink {
+    name: String,
+    url: String,
+}
+
+impl PageLink {
+    /// Accepts only HTTP and HTTPS, because a link with another scheme could run a script.
+    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
+        const EXPECTED: &str = "write a name, = and a URL that begins with http:// or https://";
+        let (name, url) = text.split_once('=').ok_or(EXPECTED)?;
+        let name = name.trim();
+        let url = reqwest::Url::parse(url).map_err(|_| EXPECTED)?;
+        if name.is_empty() || !matches!(url.scheme(), "http" | "https") {
+            return Err(EXPECTED);
+        }
+        Ok(Self {
+            name: name.to_owned(),
+            url: url.into(),
+        })
+    }
 }

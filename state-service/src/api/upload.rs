@@ -15,6 +15,7 @@ use common::{
 };
 use flate2::read::MultiGzDecoder;
 use futures_util::StreamExt as _;
+use mappings::{CHUNK_ITEMS, HookBody, split::values::BatchValues};
 
 use super::{
     body_buffer::BodyBuffer,
@@ -22,8 +23,7 @@ use super::{
 };
 use crate::{
     budget::{BytePool, FREE_BYTES, HttpBudget, Reserved},
-    hooks::{CHUNK_ITEMS, HookBody, split::values::BatchValues},
-    objects::ingest::MAX_REPORTS,
+    intake::requests::MAX_REPORTS,
 };
 
 /// Maximum size of a webhook's body in bytes. Monitors send all alerts of a storm in one body, and cannot split it.

@@ -20,8 +20,10 @@ use super::{
 };
 use crate::{
     cluster::ClusterError,
-    objects::list::VerdictFilter,
-    watch::{feed::TransitionFeed, source::SnapshotSource, watcher::Watcher},
+    objects::{
+        list::VerdictFilter,
+        watch::{feed::TransitionFeed, source::SnapshotSource, watcher::Watcher},
+    },
 };
 
 /// Query parameters of a watch request.

@@ -19,8 +19,9 @@ use common::{
 use engine::scenario::Scenario;
 
 use crate::{
-    backtest, config::Config, dead_letters, incidents::rules::RuleFlags, offline::kind::StateKind,
-    server, snapshot, verify,
+    objects::incidents::rules::RuleFlags,
+    server::{self, config::Config},
+    tools::{backtest, dead_letters, offline::kind::StateKind, snapshot, verify},
 };
 
 #[cfg(feature = "site-attack")]

@@ -1,6 +1,6 @@
 //! The HTTP client for requests to other instances and to notifiers, and the headers that instances send each other.
 
-use std::{sync::Arc, time::Duration};
+use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use axum::http::{HeaderName, HeaderValue, Method};
 use common::http::access::Access;
@@ -95,4 +95,14 @@ impl PeerClient {
 pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes.last().unwrap_or(error).to_string()
+}
+
+/// Adds `scheme` to an address that has none. So the setting can be a plain `host:port`, like
+/// `application.server` of Kafka Streams.
+pub(crate) fn with_scheme<'u>(url: &'u str, scheme: &str) -> Cow<'u, str> {
+    if url.contains("://") {
+        Cow::Borrowed(url)
+    } else {
+        Cow::Owned(format!("{scheme}://{url}"))
+    }
 }

@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use common::process::time::now_ms;
-use engine::runtime::instance::query::Query;
 use futures_util::future::join_all;
 use serde::Deserialize;
+use streams::instance::query::Query;
 
 use super::Cluster;
 

@@ -5,9 +5,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use engine::runtime::instance::query::LocalTask;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
+use streams::instance::query::LocalTask;
 
 use super::{Cluster, ClusterError, OWNER_TIMEOUT, Owner, RETRY_INTERVAL};
 

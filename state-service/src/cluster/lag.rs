@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use common::process::{shutdown::Shutdown, time::now_ms};
-use engine::runtime::instance::query::{LocalTask, Query};
 use parking_lot::Mutex;
+use streams::instance::query::{LocalTask, Query};
 
 use super::ClusterError;
 use crate::metrics::BEHIND;

@@ -16,9 +16,9 @@ use common::{
     http::access::Access,
     process::{shutdown::Shutdown, time::now_ms},
 };
-use engine::runtime::instance::query::{LocalTask, Query, ReadRoute};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
+use streams::instance::query::{LocalTask, Query, ReadRoute};
 
 pub(crate) mod batches;
 pub(crate) mod client;

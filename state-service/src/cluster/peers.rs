@@ -8,12 +8,12 @@ use std::{
 };
 
 use axum::http::{Method, StatusCode, header};
-use engine::runtime::{
+use parking_lot::RwLock;
+use serde::Deserialize;
+use streams::{
     instance::query::{InstanceView, Query},
     task::rules_id::RulesId,
 };
-use parking_lot::RwLock;
-use serde::Deserialize;
 
 use super::{
     client::{PeerClient, root_cause},

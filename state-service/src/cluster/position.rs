@@ -1,7 +1,7 @@
 //! The position of a record in the reports topic, and the outcome of processing it.
 
 use axum::http::HeaderValue;
-use engine::runtime::{instance::query::RecordOutcome, task::processor::Reason};
+use streams::{instance::query::RecordOutcome, task::processor::Reason};
 
 /// Where a command or a report was written in the reports topic. In the API, it has the form `partition:offset`, such as `3:1042`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,11 +6,11 @@ use std::{
 };
 
 use axum::{body::Bytes, http::StatusCode};
-use engine::runtime::{
+use serde::Serialize;
+use streams::{
     instance::query::{LocalTask, ReadRoute},
     store::{OBJECT, row_key},
 };
-use serde::Serialize;
 
 use super::{
     Cluster, ClusterError, OWNER_TIMEOUT, Owner, RETRY_INTERVAL, RemoteAnswer,

@@ -2,9 +2,9 @@
 
 use std::{sync::OnceLock, time::Duration};
 
-use engine::runtime::task::fates::Fates;
 use itertools::Itertools as _;
 use parking_lot::Mutex;
+use streams::task::fates::Fates;
 
 use super::lag::MAX_LAG_MS;
 

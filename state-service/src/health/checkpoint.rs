@@ -15,9 +15,9 @@ use common::{
     },
     process::time::now_ms,
 };
-use engine::runtime::membership::{InstanceRow, InstanceStatus};
 use rdkafka::producer::FutureRecord;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use streams::membership::{InstanceRow, InstanceStatus};
 use tokio::{
     sync::OnceCell,
     time::{Instant, sleep},

@@ -7,17 +7,15 @@ use std::{
 };
 
 use common::process::time::now_ms;
-use engine::{
-    runtime::instance::query::{LocalTask, Query, ReadRoute},
-    voting::{
-        agents::mutes_in,
-        processor::{census::Census, lost_voters::VoterRules},
-    },
-};
 use parking_lot::Mutex;
+use streams::instance::query::{LocalTask, Query, ReadRoute};
 use tokio::{
     sync::oneshot,
     time::{sleep, timeout},
+};
+use voting::{
+    agents::mutes_in,
+    processor::{census::Census, lost_voters::VoterRules},
 };
 
 use crate::objects::scenario::AnyScenario;

@@ -16,8 +16,8 @@ use common::{
         text,
     },
 };
-use engine::voting::agents::signatures::{Keyring, SigningKeys};
 use serde_json::Value;
+use voting::agents::signatures::{Keyring, SigningKeys};
 
 /// Time between two looks at the files.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -11,12 +11,12 @@ use common::{
     process::recent::{MAX_NAMES, RecentNames},
     schema::Mute,
 };
-use engine::voting::{
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use voting::{
     agents::activity::Activity,
     processor::{census::Census, lost_voters::VoterRules},
 };
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use super::{
     alerting::{AgentsNeeded, AlertingFacts, Application},

@@ -18,11 +18,9 @@ use common::{
     process::{recent::MAX_NAME_BYTES, time::now_ms},
     schema::Command,
 };
-use engine::{
-    runtime::instance::query::LocalTask,
-    voting::agents::{activity::AgentActivity, mutes_in, silences_in},
-};
 use parking_lot::Mutex;
+use streams::instance::query::LocalTask;
+use voting::agents::{activity::AgentActivity, mutes_in, silences_in};
 
 use crate::{
     cluster::ClusterError,

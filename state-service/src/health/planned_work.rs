@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use common::{http::alerting::StoredWork, process::time::now_ms};
-use engine::voting::agents::silences_in;
 use tokio::time::sleep;
+use voting::agents::silences_in;
 
 use super::{AgentService, alerting::WorkSchedule, checkpoint::RowWriter};
 

@@ -9,14 +9,14 @@ use std::{
 };
 
 use common::process::recent::RecentNames;
-use engine::runtime::task::fates::Fates;
+use mappings::{Speakers, login::Login};
 use parking_lot::Mutex;
+use streams::task::fates::Fates;
 
 use super::{
     alerting::AlertingFacts,
     list::{Fault, InstanceAgents},
 };
-use crate::{hooks::Speakers, objects::login::Login};
 
 /// Maximum number of addresses, and of senders, that are kept for one agent.
 const MAX_SEEN: usize = 10;

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use common::schema::{CheckFields, Mute, SiteAttackReport, SiteAttackVerdict};
-use engine::scenario::Scenario as _;
 use engine::{
-    scenario::majority::EdgeRules,
+    scenario::{Scenario as _, majority::EdgeRules},
     testing::{Random, TestDriver},
-    voting::{processor::census::Census, silences::PatternSilence},
 };
 use site_attack::SiteAttackScenario;
+use voting::{processor::census::Census, silences::PatternSilence};
 
 use super::*;
 

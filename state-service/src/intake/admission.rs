@@ -5,16 +5,14 @@ use common::{
     process::{panics, time::now_ms},
     schema::CheckFields,
 };
-use engine::{
-    runtime::task::intake::check_key,
-    service::{Reason, Rejected},
-    voting::processor::check_time,
-};
+use engine::service::{Reason, Rejected};
+use mappings::fields::Fields;
+use streams::task::intake::check_key;
+use voting::processor::check_time;
 
-use super::{
+use crate::objects::{
     ObjectError, ObjectService,
-    fields::Fields,
-    report::{EncodedReport, ReportOrigin},
+    encoder::{EncodedReport, ReportOrigin},
 };
 
 /// A report that the scenario accepts.

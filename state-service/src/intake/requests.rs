@@ -8,18 +8,18 @@ use std::{
 };
 
 use common::process::time::now_ms;
+use mappings::{
+    CHUNK_ITEMS, MappedBody, MessageDigest, MonitorWarning, Speakers, fields::Fields, login::Login,
+};
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, task::block_in_place};
 
-use super::{
+use super::rollout;
+use crate::objects::{
     ObjectError, ObjectResult, ObjectService,
+    encoder::{EncodedReport, ReportOrigin},
     execute::WriteReceipt,
-    fields::Fields,
-    login::Login,
-    report::{EncodedReport, ReportOrigin},
-    rollout,
 };
-use crate::hooks::{CHUNK_ITEMS, MappedBody, MessageDigest, MonitorWarning, Speakers};
 
 /// Maximum number of reports in one request, unless it is a webhook.
 pub(crate) const MAX_REPORTS: usize = 10_000;

@@ -5,10 +5,12 @@ use std::time::Instant;
 
 use futures_util::{StreamExt as _, stream};
 
-use super::{ObjectError, ObjectResult};
-use crate::cluster::{
-    Cluster, OWNER_TIMEOUT,
-    position::{CommandOutcome, RecordPosition},
+use crate::{
+    cluster::{
+        Cluster, OWNER_TIMEOUT,
+        position::{CommandOutcome, RecordPosition},
+    },
+    objects::{ObjectError, ObjectResult},
 };
 
 /// Maximum number of reports of one request whose outcome is asked for at a time.

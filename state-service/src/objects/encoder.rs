@@ -8,14 +8,12 @@ use common::{
     process::time::now_ms,
     schema::{Capability, CheckFields},
 };
-use engine::{
-    runtime::task::intake::check_key,
-    scenario::{ForeignRecord, Scenario},
-    voting::processor::{Codecs, check_time},
-};
+use engine::scenario::{ForeignRecord, Scenario};
+use mappings::{EventTiming, fields::Fields, login::Login, times};
+use streams::task::intake::check_key;
+use voting::processor::{Codecs, check_time};
 
-use super::{ObjectError, ObjectResult, ObjectService, fields::Fields, login::Login, times};
-use crate::hooks::EventTiming;
+use super::{ObjectError, ObjectResult, ObjectService};
 
 /// The names of the fields of [`CheckFields`].
 const CHECK_FIELDS: [&str; 7] = [
@@ -42,13 +40,13 @@ pub(crate) struct ReportEncoder<S: Scenario> {
 /// A report that the scenario accepts.
 pub(crate) struct EncodedReport {
     pub(crate) object: String,
-    pub(super) agent: String,
+    pub(crate) agent: String,
     pub(crate) observed_at_ms: i64,
     check: CheckFields,
     /// The value of the record.
     pub(crate) value: Vec<u8>,
     /// Why the report will not count as its agent expects.
-    pub(super) warning: Option<String>,
+    pub(crate) warning: Option<String>,
 }
 
 impl<S: Scenario> ReportEncoder<S> {
@@ -106,18 +104,18 @@ impl<S: Scenario> ReportEncoder<S> {
 /// What a request says about a report, besides the report's own fields.
 pub(crate) struct ReportOrigin<'r> {
     /// The object that the request names.
-    pub(super) object: Option<&'r str>,
-    pub(super) login: Option<&'r Login>,
+    pub(crate) object: Option<&'r str>,
+    pub(crate) login: Option<&'r Login>,
     /// Are unknown fields refused?
-    pub(super) is_strict: bool,
+    pub(crate) is_strict: bool,
     /// Does a report without a time take it from the field that Fluent Bit adds?
-    pub(super) reads_shipper_time: bool,
+    pub(crate) reads_shipper_time: bool,
     /// Were bytes of the request replaced, because they are not UTF-8?
-    pub(super) has_bad_bytes: bool,
+    pub(crate) has_bad_bytes: bool,
     /// When the request arrived, in ms since 1970.
-    pub(super) arrived_ms: i64,
+    pub(crate) arrived_ms: i64,
     /// The number of earlier items in the request.
-    pub(super) index: usize,
+    pub(crate) index: usize,
 }
 
 impl ReportOrigin<'_> {
@@ -161,7 +159,7 @@ impl ObjectService {
 
     /// How far in the future a report may be dated, in ms, before its partition rejects it. The object must remember a signed one
     /// until that time.
-    pub(super) fn max_ahead_ms(&self) -> i64 {
+    pub(crate) fn max_ahead_ms(&self) -> i64 {
         if !self.cluster.query.all_have(Capability::SenderTimes) {
             self.max_skew_ms
         } else if self.checks_signatures {
@@ -173,7 +171,7 @@ impl ObjectService {
 
     /// Completes, encodes and checks a report. Refuses what would become a dead letter, as far as that is known without
     /// the object's state.
-    pub(super) fn check_report(
+    pub(crate) fn check_report(
         &self,
         mut fields: Fields<'_>,
         origin: &ReportOrigin<'_>,

@@ -9,8 +9,8 @@ use common::{
     kafka::partitioner::partition_of,
     schema::{ClearSilence, Command, IfVersion, SetSilence, Undoing},
 };
-use engine::runtime::task::processor::Reason;
 use futures_util::{StreamExt as _, stream};
+use streams::task::processor::Reason;
 
 use super::{
     ObjectError, ObjectResult, ObjectService,

@@ -17,14 +17,12 @@ use common::{
         urls::has_query,
     },
 };
-use engine::{
-    runtime::{
-        instance::query::ReadRoute,
-        store::{OBJECT, Store},
-    },
-    voting::object::{ExcludedVote, StoredCheck, StoredObject},
-};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use streams::{
+    instance::query::ReadRoute,
+    store::{OBJECT, Store},
+};
+use voting::object::{ExcludedVote, StoredCheck, StoredObject};
 
 use super::ObjectService;
 

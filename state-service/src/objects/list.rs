@@ -6,12 +6,10 @@ use common::{
     process::time::now_ms,
     schema::{Incident, ObjectState, Severity, UNDETERMINED},
 };
-use engine::{
-    runtime::{instance::query::LocalTask, store::IsMarked},
-    voting::object::has_incident,
-};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use streams::{instance::query::LocalTask, store::IsMarked};
+use voting::object::has_incident;
 
 use super::{
     ObjectError, ObjectResult, ObjectService,

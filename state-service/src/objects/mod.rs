@@ -6,37 +6,31 @@
 use std::sync::{Arc, OnceLock};
 
 use common::avro::{Schema, registry::Registry};
-use engine::{
-    runtime::task::processor::{EARLIER_RELEASE, Reason},
-    voting::processor::late::LateReports,
-};
+use streams::task::processor::{EARLIER_RELEASE, Reason};
+use voting::processor::late::LateReports;
 
 use crate::cluster::{Cluster, ClusterError, position::RecordPosition};
 
 mod batcher;
 pub(crate) mod bulk;
 pub(crate) mod commands;
+pub(crate) mod encoder;
 pub(crate) mod example;
 pub(crate) mod execute;
-pub(crate) mod fields;
 pub(crate) mod filter;
 pub(crate) mod idn;
-pub(crate) mod ingest;
+pub(crate) mod incidents;
 pub(crate) mod legacy;
 pub(crate) mod list;
-pub(crate) mod login;
 pub(crate) mod plain_list;
 mod producers;
 pub(crate) mod read;
-pub(crate) mod report;
-mod rollout;
 mod scan;
 pub(crate) mod scenario;
 pub(crate) mod silences;
-pub(crate) mod source;
 pub(crate) mod summary;
-pub(crate) mod times;
 pub(crate) mod values;
+pub(crate) mod watch;
 pub(crate) mod writer;
 
 /// The objects of a running scenario.
@@ -50,7 +44,7 @@ pub(crate) struct ObjectService {
     pub(crate) window_schema: Arc<OnceLock<Arc<Schema>>>,
     pub(crate) registry: Registry,
     pub(crate) late: Arc<LateReports>,
-    pub(crate) hooks: crate::hooks::Hooks,
+    pub(crate) hooks: mappings::Hooks,
     /// How far the clock of an agent may be ahead, in ms.
     pub(crate) max_skew_ms: i64,
     /// Do all records need signatures?
@@ -116,7 +110,7 @@ pub(crate) enum ObjectError {
 }
 
 impl ObjectError {
-    fn internal(error: impl std::fmt::Display) -> Self {
+    pub(crate) fn internal(error: impl std::fmt::Display) -> Self {
         ClusterError::internal(error).into()
     }
 

@@ -14,12 +14,12 @@ use std::{
 
 use axum::body::Bytes;
 use common::process::time::now_ms;
-use engine::runtime::{
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use streams::{
     instance::query::LocalTask,
     store::{IdDigest, OBJECT, row_key},
 };
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
@@ -263,7 +263,7 @@ fn can_reuse(list: &BuiltList, query: &PlainQuery, tag: &str, arrived: Instant) 
         && (list.tag_of_ids == tag && is_recent || list.is_current && list.began >= arrived)
 }
 
-type StoreResult<T> = Result<T, engine::runtime::store::StoreError>;
+type StoreResult<T> = Result<T, streams::store::StoreError>;
 
 fn read_digest(
     scenario: &dyn AnyScenario,

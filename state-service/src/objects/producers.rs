@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use common::kafka::{self, KafkaArgs, RecordWriter, signature};
-use engine::voting::agents::signatures::Keyring;
 use rdkafka::{
     ClientConfig,
     error::{KafkaError, RDKafkaErrorCode},
@@ -11,6 +10,7 @@ use rdkafka::{
     producer::{FutureRecord, future_producer::Delivery},
 };
 use tokio::sync::OnceCell;
+use voting::agents::signatures::Keyring;
 
 use super::batcher::{LINGER, Pace};
 

@@ -8,18 +8,17 @@ use common::{
     process::time::now_ms,
     schema::{Capability, CheckFields, ObjectState, urls},
 };
-use engine::{
-    runtime::task::intake::check_key,
-    voting::{
-        object::{Event, ExcludedVote, StoredCheck, StoredObject, Withdrawal},
-        processor::view,
-    },
-};
+use mappings::fields;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
+use streams::task::intake::check_key;
+use voting::{
+    object::{Event, ExcludedVote, StoredCheck, StoredObject, Withdrawal},
+    processor::view,
+};
 
-use super::{ObjectError, ObjectResult, ObjectService, fields, scenario::AnyScenario};
+use super::{ObjectError, ObjectResult, ObjectService, scenario::AnyScenario};
 use crate::cluster::{
     ClusterError,
     read::{ObjectRead, ReadResult},
@@ -123,7 +122,7 @@ impl ObjectService {
         self.cluster.query.all_have(Capability::HiddenQueries)
     }
 
-    pub(super) fn without_query<'i>(&self, id: &'i str) -> Cow<'i, str> {
+    pub(crate) fn without_query<'i>(&self, id: &'i str) -> Cow<'i, str> {
         match self.hides_queries() {
             true => urls::hide_queries(id),
             false => id.into(),

@@ -6,7 +6,7 @@ use std::{
     collections::{BinaryHeap, VecDeque},
 };
 
-use engine::runtime::store::{IsMarked, OBJECT, Store, row_key};
+use streams::store::{IsMarked, OBJECT, Store, row_key};
 
 use crate::cluster::ClusterError;
 
@@ -117,7 +117,7 @@ pub(super) fn scan_rows(
     index: Option<IsMarked>,
     from: &[u8],
     visit: impl FnMut(&[u8], &[u8]) -> bool,
-) -> Result<(), engine::runtime::store::StoreError> {
+) -> Result<(), streams::store::StoreError> {
     match index {
         Some(is_marked) => store.scan_marked(is_marked, from, visit),
         None => store.scan(from, visit),
@@ -129,7 +129,7 @@ mod tests {
     use std::{cell::Cell, path::Path};
 
     use common::kafka::partitioner::partition_of;
-    use engine::runtime::store::StoreResources;
+    use streams::store::StoreResources;
 
     use super::*;
 

@@ -13,20 +13,20 @@ use common::{
     },
 };
 use engine::{
-    runtime::store::{IdDigest, IsMarked, Store, StoreError},
     scenario::{Scenario, VoteOf},
     service::Rejected,
-    voting::processor::{census::Census, routine, view},
 };
+use mappings::fields::Fields;
 use serde_json::Value;
+use streams::store::{IdDigest, IsMarked, Store, StoreError};
+use voting::processor::{census::Census, routine, view};
 
 use super::{
     ObjectResult,
-    fields::Fields,
-    report::{EncodedReport, ReportEncoder},
+    encoder::{EncodedReport, ReportEncoder},
 };
 
-pub(crate) use engine::voting::processor::{routine::Routine, view::Alarm};
+pub(crate) use voting::processor::{routine::Routine, view::Alarm};
 /// The error says why a row is damaged.
 type RowResult<T> = Result<T, String>;
 
@@ -305,8 +305,9 @@ impl<S: Scenario> AnyScenario for TypedScenario<S> {
 #[cfg(test)]
 pub(crate) fn site_attack() -> TypedScenario<site_attack::SiteAttackScenario> {
     use common::avro::{Encoder, registry::Registry};
-    use engine::{scenario::majority::EdgeRules, voting::processor::Codecs};
+    use engine::scenario::majority::EdgeRules;
     use site_attack::SiteAttackScenario;
+    use voting::processor::Codecs;
 
     let registry = Registry::offline();
     let states = registry.remember(1, common::schema::STATE).unwrap();

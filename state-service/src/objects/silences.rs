@@ -9,16 +9,14 @@ use common::{
         pattern::{likely_mistake, without_query},
     },
 };
-use engine::{
-    runtime::instance::query::LocalTask,
-    voting::{
-        agents::silences_in,
-        object::{StoredObject, has_silence, is_overridden},
-        silences::{PatternSilence, PatternSilences},
-    },
-};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use streams::instance::query::LocalTask;
+use voting::{
+    agents::silences_in,
+    object::{StoredObject, has_silence, is_overridden},
+    silences::{PatternSilence, PatternSilences},
+};
 
 use super::{
     ObjectError, ObjectResult, ObjectService,

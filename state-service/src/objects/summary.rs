@@ -3,12 +3,10 @@
 use std::collections::BTreeMap;
 
 use common::{process::time::now_ms, schema::Severity};
-use engine::{
-    runtime::{instance::query::LocalTask, store},
-    voting::processor::late::{LateReport, LateReports},
-};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use streams::{instance::query::LocalTask, store};
+use voting::processor::late::{LateReport, LateReports};
 
 use super::{ObjectResult, ObjectService, scenario::AnyScenario};
 use crate::cluster::{

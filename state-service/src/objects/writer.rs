@@ -13,9 +13,10 @@ use common::{
     now_ms,
     schema::{Command, urls::hide_queries},
 };
-use engine::{runtime::task::fates::Fates, voting::agents::signatures::Keyring};
 use parking_lot::Mutex;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use streams::task::fates::Fates;
+use voting::agents::signatures::Keyring;
 
 use super::{
     ObjectError, ObjectResult,
@@ -103,7 +104,7 @@ impl ReportsWriter {
     }
 
     /// Writes encoded reports in this order, each with the id of its object. Returns the result for each one.
-    pub(super) async fn send_all(
+    pub(crate) async fn send_all(
         &self,
         records: &[(&str, &[u8])],
     ) -> Vec<ObjectResult<RecordPosition>> {

@@ -1,7 +1,6 @@
 //! The settings of a state service.
 
 use std::{
-    borrow::Cow,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket},
     path::PathBuf,
     time::Duration,
@@ -18,13 +17,16 @@ use common::{
         recent::MAX_NAME_BYTES,
     },
 };
-use engine::{runtime::kafka::transactional::transactional, scenario::Scenario};
+use engine::scenario::Scenario;
+use mappings::{Hooks, parse_proxy, parse_sites};
+use streams::kafka::transactional::transactional;
 
 use crate::{
-    agents::{keys, list::AgentRules},
-    hooks::{Hooks, parse_proxy, parse_sites},
-    incidents::rules::{RuleFlags, as_ms},
-    sources::{SourceSetting, Sources},
+    api::scenarios::PageLink,
+    cluster::client::with_scheme,
+    health::{keys, list::AgentRules},
+    intake::sources::{SourceSetting, Sources},
+    objects::incidents::rules::{RuleFlags, as_ms},
 };
 
 /// Turns the reports of agents into one trusted state per object, and serves a REST API from any instance
@@ -188,7 +190,7 @@ pub(crate) struct Common {
     pub(crate) access: access::AccessArgs,
     /// Settings of the application and its engine
     #[command(flatten)]
-    pub(crate) application: engine::runtime::instance::config::InstanceArgs,
+    pub(crate) application: streams::instance::config::InstanceArgs,
     /// Settings of the Kafka clients
     #[command(flatten)]
     pub(crate) kafka: kafka::KafkaArgs,
@@ -277,30 +279,6 @@ impl<S: Scenario> Validate for Config<S> {
     }
 }
 
-/// A link from the page to another one.
-#[derive(Debug, Clone, serde::Serialize, schemars::JsonSchema)]
-pub(crate) struct PageLink {
-    name: String,
-    url: String,
-}
-
-impl PageLink {
-    /// Accepts only HTTP and HTTPS, because a link with another scheme could run a script.
-    fn parse(text: &str) -> Result<Self, &'static str> {
-        const EXPECTED: &str = "write a name, = and a URL that begins with http:// or https://";
-        let (name, url) = text.split_once('=').ok_or(EXPECTED)?;
-        let name = name.trim();
-        let url = reqwest::Url::parse(url).map_err(|_| EXPECTED)?;
-        if name.is_empty() || !matches!(url.scheme(), "http" | "https") {
-            return Err(EXPECTED);
-        }
-        Ok(Self {
-            name: name.to_owned(),
-            url: url.into(),
-        })
-    }
-}
-
 impl Common {
     /// The URL at which other instances reach this one. `bound` is the address on which it listens, with HTTPS if
     /// `has_tls`.
@@ -364,16 +342,6 @@ fn is_endpoint(url: &str) -> bool {
         let has_login = !url.username().is_empty() || url.password().is_some();
         ["http", "https"].contains(&url.scheme()) && url.has_host() && !has_login
     })
-}
-
-/// Adds `scheme` to an address that has none. So the setting can be a plain `host:port`, like
-/// `application.server` of Kafka Streams.
-pub(crate) fn with_scheme<'u>(url: &'u str, scheme: &str) -> Cow<'u, str> {
-    if url.contains("://") {
-        Cow::Borrowed(url)
-    } else {
-        Cow::Owned(format!("{scheme}://{url}"))
-    }
 }
 
 /// The IP address that this machine uses to reach the brokers; `None` if that is a loopback address, or if no

@@ -16,7 +16,7 @@ use common::{
     process::shutdown::Shutdown,
     schema::DeadLetter,
 };
-use engine::runtime::{
+use streams::{
     instance::{
         self, Instance,
         identity::{self, Identity},
@@ -26,10 +26,11 @@ use engine::runtime::{
     store::{StoreResources, memory::MemoryPool},
     task::{self, intake::RecordLimits, lookup::SchemaLookup},
 };
-use engine::voting::agents::signatures::Keyring;
 use tokio::{runtime::Handle, sync::watch};
+use voting::agents::signatures::Keyring;
 
 use super::{
+    config::Common,
     launcher::Launcher,
     manifest::ManifestStore,
     memory::ProcessMemory,
@@ -38,14 +39,13 @@ use super::{
     topics::{RequiredTopics, TopicLayout},
 };
 use crate::{
-    agents::{keys::KeyFiles, senders::SenderLog},
     api::{
         self,
         context::{ApiContext, ContextParts, ServiceStage},
         routes::Routes,
     },
     cluster::Cluster,
-    config::Common,
+    health::{keys::KeyFiles, senders::SenderLog},
     metrics,
 };
 

@@ -1,6 +1,6 @@
 //! Starts the engine for a caller that does not know the type of the processors.
 
-use engine::runtime::{
+use streams::{
     instance::{Instance, InstanceOptions, InstanceSettings},
     task::hooks::TaskProcessor,
     worker::ProcessorFactory,

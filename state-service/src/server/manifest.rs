@@ -16,10 +16,6 @@ use common::{
     },
     process::config::program,
 };
-use engine::{
-    runtime::{membership::link::MANIFEST_KEY, store::OBJECT, task::stores::NamedKey},
-    voting::snapshot::Vocabulary,
-};
 use rdkafka::{
     ClientConfig, Message as _, Offset, TopicPartitionList,
     consumer::Consumer as _,
@@ -27,7 +23,9 @@ use rdkafka::{
     producer::FutureRecord,
 };
 use serde::{Deserialize, Serialize};
+use streams::{membership::link::MANIFEST_KEY, store::OBJECT, task::stores::NamedKey};
 use tokio::task::spawn_blocking;
+use voting::snapshot::Vocabulary;
 
 use super::{
     replacement::UnfinishedReplacement,

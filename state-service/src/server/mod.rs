@@ -1,5 +1,6 @@
 //! Starts and stops a service. [`host`] has what all services do; [`scenario`] and [`service`] add the parts of their kind.
 
+pub(crate) mod config;
 mod host;
 pub(crate) mod last_copy;
 pub(crate) mod launcher;

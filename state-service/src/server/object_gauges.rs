@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use engine::runtime::instance::query::Query;
+use streams::instance::query::Query;
 
 use crate::{
     metrics::{IDLE_OBJECTS, OBJECTS},

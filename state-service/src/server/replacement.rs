@@ -3,11 +3,9 @@
 use std::{collections::BTreeMap, ops::Range, path::PathBuf};
 
 use common::schema::MutesInForce;
-use engine::{
-    runtime::task::{replay::ReplayEnd, source_position::SourcePosition},
-    voting::silences::PatternSilences,
-};
 use serde::{Deserialize, Serialize};
+use streams::task::{replay::ReplayEnd, source_position::SourcePosition};
+use voting::silences::PatternSilences;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct UnfinishedReplacement {

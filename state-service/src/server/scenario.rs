@@ -8,15 +8,14 @@ use common::{
     process::{shutdown::Shutdown, time::now_ms},
     schema::RulesInForce,
 };
-use engine::{
-    runtime::instance::{Instance, identity::Identity},
-    scenario::Scenario,
-    voting::agents::activity::AgentActivity,
-};
+use engine::scenario::Scenario;
 use futures_util::future::LocalBoxFuture;
+use streams::instance::{Instance, identity::Identity};
 use tokio::task::JoinSet;
+use voting::agents::activity::AgentActivity;
 
 use super::{
+    config::{Common, Config},
     host::Host,
     object_gauges,
     scenario_settings::{ApiSettings, ScenarioSettings, SharedParts},
@@ -25,14 +24,18 @@ use super::{
     topics::TopicLayout,
 };
 use crate::{
-    agents::{AgentService, checkpoint, monitor, replicas, senders::SenderLog},
     api::{context::ScenarioApp, routes},
     cluster::Cluster,
-    config::{Common, Config},
-    copier::ForScenario,
-    incidents::{IncidentService, archive::IncidentArchive, repair, rule_set::RuleSet, rules},
-    objects::{ObjectService, legacy, scenario::AnyScenario, writer::ReportsWriter},
-    watch::feed::{OutputDecoder, TransitionFeed},
+    health::{AgentService, checkpoint, monitor, replicas, senders::SenderLog},
+    intake::copier::ForScenario,
+    objects::{
+        ObjectService,
+        incidents::{IncidentService, archive::IncidentArchive, repair, rule_set::RuleSet, rules},
+        legacy,
+        scenario::AnyScenario,
+        watch::feed::{OutputDecoder, TransitionFeed},
+        writer::ReportsWriter,
+    },
 };
 
 /// Runs a state service until `shutdown`. Then commits, and hands the partitions over to other instances.

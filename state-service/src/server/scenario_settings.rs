@@ -3,30 +3,32 @@
 use std::{path::PathBuf, sync::Arc};
 
 use common::avro::Encoder;
-use engine::{
-    runtime::{task::rules_id::RulesId, worker::ProcessorFactory},
-    scenario::Scenario,
-    voting::{
-        agents::{activity::AgentActivity, signatures::Keyring},
-        processor::{Codecs, ScenarioProcessor, late::LateReports},
-    },
+use engine::scenario::Scenario;
+use mappings::Hooks;
+use streams::{task::rules_id::RulesId, worker::ProcessorFactory};
+use voting::{
+    agents::{activity::AgentActivity, signatures::Keyring},
+    processor::{Codecs, ScenarioProcessor, late::LateReports},
 };
 
-use super::{launcher::Launcher, schemas::RegisteredSchemas, stored_rules::StoredRules};
-use crate::{
-    agents::{AgentsNeeded, list::AgentRules},
-    api::scenarios::InstalledScenarios,
+use super::{
     config::{Common, Config},
-    hooks::Hooks,
-    incidents::{
-        rule_set::RuleSet,
-        rules::{RuleFlags, as_ms},
-    },
+    launcher::Launcher,
+    schemas::RegisteredSchemas,
+    stored_rules::StoredRules,
+};
+use crate::{
+    api::scenarios::InstalledScenarios,
+    health::{AgentsNeeded, list::AgentRules},
+    intake::sources::Sources,
     objects::{
-        report::ReportEncoder,
+        encoder::ReportEncoder,
+        incidents::{
+            rule_set::RuleSet,
+            rules::{RuleFlags, as_ms},
+        },
         scenario::{AnyScenario, TypedScenario},
     },
-    sources::Sources,
 };
 
 pub(crate) struct ScenarioSettings {

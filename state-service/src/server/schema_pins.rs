@@ -15,7 +15,7 @@ use common::{
     },
     process::config::program,
 };
-use engine::runtime::instance::query::Query;
+use streams::instance::query::Query;
 use tokio::time::sleep;
 
 use super::manifest::ManifestStore;

@@ -157,7 +157,7 @@ mod tests {
     use site_attack::SiteAttackScenario;
 
     use super::*;
-    use crate::config::Config;
+    use crate::server::config::Config;
 
     #[tokio::test]
     async fn the_schema_of_checks_is_registered_once_the_registry_accepts_it() {

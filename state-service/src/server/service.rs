@@ -8,24 +8,26 @@ use common::{
     process::shutdown::Shutdown,
     schema,
 };
-use engine::{
-    runtime::instance::Instance,
-    service::{
-        Service,
-        hosted::{HostedService, SignatureCheck},
-    },
-    voting::agents::signatures::Keyring,
+use engine::service::{
+    Service,
+    hosted::{HostedService, SignatureCheck},
 };
+use streams::instance::Instance;
+use voting::agents::signatures::Keyring;
 
-use super::{host::Host, launcher::Launcher, source_topic::FoundSources};
+use super::{config::Common, host::Host, launcher::Launcher, source_topic::FoundSources};
 use crate::{
     api::{context::ValueApp, values},
     cluster::Cluster,
-    config::Common,
-    copier::{ForService, TopicCopier},
-    objects::{values::ValueService, writer::ReportsWriter},
-    sources::Sources,
-    watch::feed::{OutputDecoder, TransitionFeed},
+    intake::{
+        copier::{ForService, TopicCopier},
+        sources::Sources,
+    },
+    objects::{
+        values::ValueService,
+        watch::feed::{OutputDecoder, TransitionFeed},
+        writer::ReportsWriter,
+    },
 };
 
 /// Runs the service until `shutdown`. Also copies the records of the `sources` to the reports topic.
@@ -147,11 +149,9 @@ fn check_kind<S: Service>(application_id: &str, published: &[String]) -> anyhow:
 #[cfg(test)]
 mod tests {
     use common::avro::Encoder;
-    use engine::{
-        runtime::task::processor::{Context, Event, Failure, Processor},
-        service::JsonValue,
-    };
+    use engine::service::JsonValue;
     use serde::{Deserialize, Serialize};
+    use streams::task::processor::{Context, Event, Failure, Processor};
 
     use super::*;
 

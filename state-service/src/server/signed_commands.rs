@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use common::{process::time::now_ms, schema::Capability};
-use engine::{runtime::instance::query::Query, voting::agents::signatures::Keyring};
+use streams::instance::query::Query;
 use tokio::time::sleep;
+use voting::agents::signatures::Keyring;
 
 use super::manifest::ManifestStore;
 

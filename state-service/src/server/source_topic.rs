@@ -1,4 +1,4 @@
-//! Waits for the topics that `--source-topic` names, and creates their [copier](crate::copier).
+//! Waits for the topics that `--source-topic` names, and creates their [copier](crate::intake::copier).
 
 use std::sync::Arc;
 
@@ -8,13 +8,15 @@ use common::{
     process::time::now_ms,
     schema::{self, DeadLetter},
 };
-use engine::runtime::task::source_position::SourcePosition;
+use streams::task::source_position::SourcePosition;
 
 use super::host::Host;
 use crate::{
     cluster::{Cluster, source::SourceSettings},
-    copier::{NewMeaning, TopicCopier, name_of_copier},
-    sources::{Source, Sources},
+    intake::{
+        copier::{NewMeaning, TopicCopier, name_of_copier},
+        sources::{Source, Sources},
+    },
 };
 
 /// Source topics that exist, before the instance has started.

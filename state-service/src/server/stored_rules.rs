@@ -17,12 +17,10 @@ use common::{
     process::config::program,
     schema::{Severity, Verdict as _},
 };
-use engine::{
-    runtime::{instance::reset::running_instances, store::OBJECT, task::stores::NamedKey},
-    scenario::Scenario,
-    voting::snapshot::{ExportedObject, Vocabulary, export_object},
-};
+use engine::scenario::Scenario;
 use serde::{Deserialize, Serialize};
+use streams::{instance::reset::running_instances, store::OBJECT, task::stores::NamedKey};
+use voting::snapshot::{ExportedObject, Vocabulary, export_object};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::manifest::Manifest;

@@ -15,11 +15,11 @@ use common::kafka::{
     },
 };
 use common::process::config::program;
-use engine::runtime::{
+use rdkafka::producer::Producer as _;
+use streams::{
     instance::kafka_monitor::{archive_need, deleted_changelog, needs, too_few_partitions},
     kafka::transactional::{is_refused, transactional},
 };
-use rdkafka::producer::Producer as _;
 
 use super::{
     last_copy::{Changelog, StoreOrigin},

@@ -9,14 +9,13 @@ use common::{
 };
 use engine::scenario::Scenario;
 use itertools::Itertools as _;
+use mappings::Hooks;
 
-use super::scenario_settings::joined;
-use crate::{
-    agents::keys::KeyFiles,
+use super::{
     config::{Common, Config},
-    hooks::Hooks,
-    sources::Sources,
+    scenario_settings::joined,
 };
+use crate::{health::keys::KeyFiles, intake::sources::Sources};
 
 /// `name` is the default application id.
 pub(crate) fn of_service(settings: &Common, name: &str) -> Result<String> {

@@ -7,16 +7,16 @@ use common::schema::{
     SiteAttackVerdict::{self, Clear, UnderAttack},
 };
 use engine::{
-    runtime::{
-        store::{Store, StoreResources},
-        task::source_position::SourcePosition,
-    },
     scenario::Scenario as _,
     testing::{TestDriver, rules},
-    voting::object::{ExcludedVote, StoredCheck},
 };
 use serde_json::{Value, json};
 use site_attack::SiteAttackScenario;
+use streams::{
+    store::{Store, StoreResources},
+    task::source_position::SourcePosition,
+};
+use voting::object::{ExcludedVote, StoredCheck};
 
 use crate::{Release, assert_contains, from_hex, records, schemas, to_json};
 

@@ -4,12 +4,12 @@ use common::{
     avro::{Schema, wire},
     schema,
 };
-use engine::runtime::{
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+use streams::{
     membership::{InstanceRow, PlanRow},
     task::source_position::SourcePosition,
 };
-use serde::{Serialize, de::DeserializeOwned};
-use serde_json::{Value, json};
 
 use crate::{Release, assert_contains, from_hex, schemas, to_json};
 

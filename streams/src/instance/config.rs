@@ -5,9 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use common::kafka::topics::check_application_id;
 
 use super::InstanceOptions;
-use crate::runtime::{
-    membership::AssignmentRules, store::memory::MIN_MIB, task::intake::MAX_RECORD_BYTES,
-};
+use crate::{membership::AssignmentRules, store::memory::MIN_MIB, task::intake::MAX_RECORD_BYTES};
 
 /// Settings of an instance of an application.
 #[derive(Debug, Clone, clap::Args)]

@@ -25,7 +25,7 @@ use super::{
     view,
     workers::Workers,
 };
-use crate::runtime::{
+use crate::{
     membership::{
         Cluster, FORGOTTEN_AFTER, InstanceRow, PlanNumber,
         controller::{Controller, ControllerEvent, ControllerSettings, Effect, STOP_TIMEOUT},

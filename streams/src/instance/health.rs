@@ -8,11 +8,9 @@ use std::{
 use itertools::Itertools as _;
 
 use crate::{
+    membership::{PartitionRole, controller::Controller, lease::Lease, local::PartitionPhase},
     metrics::GROUP_MEMBERS,
-    runtime::{
-        membership::{PartitionRole, controller::Controller, lease::Lease, local::PartitionPhase},
-        worker::watchdog::{self, Pulse, Watchdog},
-    },
+    worker::watchdog::{self, Pulse, Watchdog},
 };
 
 /// The instance is not ready if no heartbeat has returned for this time, or if its lease has been expired for this time.

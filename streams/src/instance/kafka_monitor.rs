@@ -6,7 +6,6 @@ use std::{
     time::Duration,
 };
 
-use crate::runtime::threads::spawn_thread;
 use common::{
     kafka::{
         self, KafkaArgs,
@@ -16,6 +15,8 @@ use common::{
     process::config::program,
 };
 use rdkafka::{TopicPartitionList, consumer::Consumer as _, groups::GroupInfo};
+
+use crate::threads::spawn_thread;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Time until the first check, and until a new finding is checked again.

@@ -13,29 +13,27 @@ use common::{
 use tokio::sync::watch;
 
 use crate::{
+    instance::{
+        identity::Identity,
+        kafka_monitor::Findings,
+        query::{ClusterView, Query},
+    },
+    membership::{AssignmentRules, PlanNumber, lease::Lease, link::LeadershipChange},
     metrics::{
         COMMITS, DEAD_LETTERS, DELETED_RECORDS, DIGEST_MISMATCHES, GROUP_MEMBERS, METRICS,
         OUTPUTS_REPAIRED, RECORDS_CONSUMED, RECORDS_PROCESSED, RESTORE_TABLES, RESTORED_RECORDS,
         ResultCounts, STANDBY_RECORDS, STORES_DISCARDED, TASKS_RUNNING, TIMERS_FIRED,
         TRUNCATED_RECORDS,
     },
-    runtime::{
-        instance::{
-            identity::Identity,
-            kafka_monitor::Findings,
-            query::{ClusterView, Query},
-        },
-        membership::{AssignmentRules, PlanNumber, lease::Lease, link::LeadershipChange},
-        restore::RestoreResult,
-        store::{DiscardReason, StoreResources, memory::MemoryShares},
-        task::{TaskSettings, hooks::TaskProcessor, lookup::SchemaLookup, processor::Reason},
-        threads::spawn_thread,
-        worker::{
-            ProcessorFactory, WorkerEvent,
-            copy_progress::CopyProgress,
-            schedule::CommitWaiters,
-            watchdog::{self, Pulse},
-        },
+    restore::RestoreResult,
+    store::{DiscardReason, StoreResources, memory::MemoryShares},
+    task::{TaskSettings, hooks::TaskProcessor, lookup::SchemaLookup, processor::Reason},
+    threads::spawn_thread,
+    worker::{
+        ProcessorFactory, WorkerEvent,
+        copy_progress::CopyProgress,
+        schedule::CommitWaiters,
+        watchdog::{self, Pulse},
     },
 };
 

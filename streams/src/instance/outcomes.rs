@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
-use crate::runtime::task::{
+use crate::task::{
     fates::Fates,
     processor::{Reason, Rejected},
 };
@@ -146,7 +146,7 @@ impl RecentOutcomes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::task::processor::Reason;
+    use crate::task::processor::Reason;
 
     #[test]
     fn an_outcome_is_told_as_long_as_it_is_known() {

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use super::outcomes::RecentOutcomes;
 pub use super::outcomes::{PartitionFates, RecordOutcome};
-use crate::runtime::{
+use crate::{
     membership::{
         InstanceId, PlanNumber, RestoreRow,
         lease::{self, Lease},

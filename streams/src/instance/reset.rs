@@ -22,8 +22,8 @@ use rdkafka::{
     producer::FutureRecord,
 };
 
-use crate::runtime::{
-    instance::identity::{self, InstanceFolder},
+use super::identity::{self, InstanceFolder};
+use crate::{
     kafka::transactional::is_refused,
     membership::{
         Assignment, InstanceId, InstanceRow, InstanceStatus, Plan, PlanRow, VERSION,
@@ -32,7 +32,7 @@ use crate::runtime::{
 };
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-use crate::runtime::membership::heartbeat::HEARTBEAT_INTERVAL;
+use crate::membership::heartbeat::HEARTBEAT_INTERVAL;
 
 /// Time for reading the membership topics.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);

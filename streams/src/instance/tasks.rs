@@ -12,14 +12,12 @@ use tokio::sync::watch;
 
 use super::{ControllerMessage, InstanceSettings, outcomes::RecentOutcomes, query::LocalTask};
 use crate::{
+    membership::RestoreRow,
     metrics::{RECORDS_PROCESSED, TASKS_RUNNING},
-    runtime::{
-        membership::RestoreRow,
-        restore::{self, RestoreJob, RestorePhase, RestoreProgress, StoresProgress},
-        store::{Store, memory::MemoryPool},
-        task::{epoch::TaskEpoch, hooks::TaskProcessor, processor::Value},
-        worker::{Lag, commit::CommitBarrier, watchdog::Pulse},
-    },
+    restore::{self, RestoreJob, RestorePhase, RestoreProgress, StoresProgress},
+    store::{Store, memory::MemoryPool},
+    task::{epoch::TaskEpoch, hooks::TaskProcessor, processor::Value},
+    worker::{Lag, commit::CommitBarrier, watchdog::Pulse},
 };
 
 /// The restorer closes its Kafka clients after this idle time. They should stay open while another instance restarts,

@@ -11,7 +11,7 @@ use super::{
     outcomes::RecentOutcomes,
     query::{ClusterView, LocalTask, Query},
 };
-use crate::runtime::{
+use crate::{
     store::{OBJECT_LAYOUT, Store},
     task::epoch::TaskEpoch,
     worker::copy_progress::CopyProgress,
@@ -78,8 +78,6 @@ impl TestInstance {
 
     /// Acts as if Kafka had stopped answering just now.
     pub fn end_lease(&self) {
-        self.query
-            .lease
-            .set_end(crate::runtime::membership::lease::now());
+        self.query.lease.set_end(crate::membership::lease::now());
     }
 }

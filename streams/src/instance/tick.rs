@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::runtime::membership::controller::Effect;
+use crate::membership::controller::Effect;
 
 /// The longest wait while the instance joins or leaves.
 const QUICK_TICK: Duration = Duration::from_millis(2);

@@ -6,7 +6,7 @@ use super::{
     query::{ClusterView, InstanceView, StandbyView, TaskView},
     tasks::LocalStores,
 };
-use crate::runtime::membership::{InstanceStatus, controller::Controller};
+use crate::membership::{InstanceStatus, controller::Controller};
 
 pub(super) fn of<P>(
     settings: &InstanceSettings<P>,

@@ -15,7 +15,7 @@ use super::{
     ControllerMessage, InstanceOptions, InstanceSettings, health::InstanceHealth, query::Query,
     tasks::LocalStores,
 };
-use crate::runtime::{
+use crate::{
     membership::local::worker_of,
     restore::RestoreResult,
     store::{

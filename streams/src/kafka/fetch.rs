@@ -22,7 +22,7 @@ use rdkafka::{
 use rdkafka_sys as rdsys;
 use smallvec::SmallVec;
 
-use crate::runtime::kafka::{
+use super::{
     LOOK_AHEAD,
     events::{EventQueue, NativeQueue},
     headers::{Headers, Original, RecordHeaders},

@@ -20,7 +20,7 @@ const MAX_BYTES: usize = 32 << 10;
 const HEADER_BYTES: usize = 64;
 
 /// Reads the headers of a record. That takes time, so it is done only on demand.
-pub(crate) trait RecordHeaders {
+pub trait RecordHeaders {
     /// The value of the last header with this name.
     fn last(&self, name: &CStr) -> Option<&[u8]>;
     fn all(&self) -> Headers;
@@ -53,9 +53,9 @@ impl RecordHeaders for Option<(&CStr, &[u8])> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Original {
     /// When it was written, in ms since 1970.
-    pub(crate) at_ms: i64,
+    pub at_ms: i64,
     /// The partition of the reports topic that has it; `None` for a source topic. Copies with the same one arrive in order.
-    pub(crate) partition: Option<u32>,
+    pub partition: Option<u32>,
 }
 
 impl Original {
@@ -75,9 +75,14 @@ fn number<T: FromStr>(digits: &[u8]) -> Option<T> {
 
 /// Names and values, in the order of the record. A name may be repeated.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Headers(pub(crate) Vec<(CString, Option<Vec<u8>>)>);
+pub struct Headers(pub(crate) Vec<(CString, Option<Vec<u8>>)>);
 
 impl Headers {
+    /// Appends a header, even if there is one with this name.
+    pub fn push(&mut self, name: CString, value: Option<Vec<u8>>) {
+        self.0.push((name, value));
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.0.iter().map(bytes).sum()
     }
@@ -106,7 +111,7 @@ impl Headers {
     }
 
     /// Adds a header unless there is one with this name. It comes first, so that [`Self::within_limit`] keeps it.
-    pub(crate) fn set_once(&mut self, name: &CStr, value: Option<Vec<u8>>) {
+    pub fn set_once(&mut self, name: &CStr, value: Option<Vec<u8>>) {
         if self.find(name).is_none() {
             self.0.insert(0, (name.to_owned(), value));
         }
@@ -123,7 +128,7 @@ impl Headers {
     }
 
     /// For a replay, which knows no other headers.
-    pub(crate) fn of_copy(original: Option<Original>) -> Self {
+    pub fn of_copy(original: Option<Original>) -> Self {
         let mut headers = Self::default();
         if let Some(original) = original {
             headers.set_original(original);

@@ -3,7 +3,7 @@
 
 pub mod events;
 pub mod fetch;
-pub(crate) mod headers;
+pub mod headers;
 pub mod offsets;
 pub mod produce;
 pub mod transactional;

@@ -17,7 +17,7 @@ use rdkafka::{
 };
 use rdkafka_sys as rdsys;
 
-use crate::runtime::kafka::{events::EventQueue, headers::Headers};
+use super::{events::EventQueue, headers::Headers};
 
 /// Maximum number of messages per call of librdkafka.
 const BATCH: usize = 1_000;

@@ -10,7 +10,7 @@ use rdkafka::{
     producer::{BaseRecord, Producer as _},
 };
 
-use crate::runtime::kafka::offsets::kafka_partition;
+use super::offsets::kafka_partition;
 
 /// Makes this producer the only one with its transactional id. Fences earlier producers and aborts their open
 /// transaction.

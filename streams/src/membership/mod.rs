@@ -8,7 +8,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::runtime::store::OBJECT_LAYOUT;
+use crate::store::OBJECT_LAYOUT;
 
 pub mod assign;
 pub(crate) mod catch_up;

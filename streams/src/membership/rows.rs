@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{MAX_SUSPECTED_AFTER, SUSPECTED_AFTER};
-use crate::runtime::store::OBJECT_LAYOUT;
+use crate::store::OBJECT_LAYOUT;
 
 /// Id of an instance; the same after a restart.
 pub type InstanceId = String;

@@ -3,7 +3,7 @@
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
 
-use crate::runtime::{
+use crate::{
     store::{Store, StoreError, digest, hash_index::hash_of_row, keys::is_object, rows::Rows},
     task::timers::{self, TimerOf},
 };

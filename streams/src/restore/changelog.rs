@@ -12,7 +12,7 @@ use common::kafka;
 use rdkafka::{ClientConfig, Offset, TopicPartitionList, consumer::Consumer as _};
 
 use super::RestorerSettings;
-use crate::runtime::kafka::{
+use crate::kafka::{
     fetch::{self, Batch, Fetcher},
     offsets::{self, kafka_partition},
 };

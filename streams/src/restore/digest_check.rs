@@ -1,6 +1,6 @@
 //! Checks that a store has the same rows as the active store, by comparing its digest with those in the changelog.
 
-use crate::runtime::store::digest::{Comparison, Digest, DigestResult};
+use crate::store::digest::{Comparison, Digest, DigestResult};
 
 /// The digest of a store, and the result of the last comparison.
 pub(super) struct DigestCheck {

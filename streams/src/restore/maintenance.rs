@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     metrics::{RESTORE_RATE, RESTORE_REMAINING_RECORDS, RESTORE_REMAINING_SECONDS, STANDBY_LAG},
-    runtime::worker::now_ms,
+    worker::now_ms,
 };
 
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(100);

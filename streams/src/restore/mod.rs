@@ -13,7 +13,7 @@ use std::{
 
 use common::kafka::{KafkaArgs, topics::TopicNames};
 
-use crate::runtime::{
+use crate::{
     store::{Store, StoreError, StoreResources, memory::MemoryPool},
     task::timers::TimerOf,
     threads::spawn_thread,

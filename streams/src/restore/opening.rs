@@ -16,10 +16,8 @@ use super::{
 };
 use crate::{
     metrics::DIGEST_MISMATCHES,
-    runtime::{
-        store::{DiscardReason, Store, StoreError, StoreFault},
-        worker::now_ms,
-    },
+    store::{DiscardReason, Store, StoreError, StoreFault},
+    worker::now_ms,
 };
 
 /// How long to wait until this process has closed a store. A query may still read it, or a task may be closing it.

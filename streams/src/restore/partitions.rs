@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::{opening::Opening, reader::ChangelogReader};
-use crate::runtime::store::{DiscardReason, Store, StoreError};
+use crate::store::{DiscardReason, Store, StoreError};
 
 /// Pause before the first retry of a request. It doubles with each further retry.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(50);

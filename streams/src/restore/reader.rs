@@ -14,12 +14,8 @@ use super::{
 };
 use crate::{
     metrics::{RESTORE_TABLES, RESTORED_RECORDS, STANDBY_RECORDS},
-    runtime::{
-        store::{
-            DIGEST, OBJECT, SOURCE, Store, StoreError, digest::Digest, keys::is_row, rows::Rows,
-        },
-        task::timers::TimerOf,
-    },
+    store::{DIGEST, OBJECT, SOURCE, Store, StoreError, digest::Digest, keys::is_row, rows::Rows},
+    task::timers::TimerOf,
 };
 
 /// A batch is written to the store when it has this number of rows.

@@ -13,7 +13,7 @@ use super::{
     partitions::{RestoreError, RestoreErrors, RestorePartitions, RestoringStore},
     reader::{ChangelogReader, RestoreMode, is_bulk_load},
 };
-use crate::runtime::{
+use crate::{
     kafka::{LOOK_AHEAD, fetch::Fetched},
     store::DiscardReason,
 };

@@ -20,7 +20,7 @@ use super::{
     reader::{ChangelogReader, RestoreMode},
     reading::{LOST_CHANGELOG, ReadPass},
 };
-use crate::runtime::{
+use crate::{
     store::{StoreError, StoreFolder, memory::MemoryPool},
     task::timers::TimerOf,
     worker::{now_ms, watchdog::Pulse},

@@ -80,7 +80,7 @@ impl<S: Service> Processor for HostedService<S> {
 }
 
 /// Sets or deletes a value with its timer, and publishes the result, unless the service refuses.
-pub(crate) fn write<S: Service>(
+pub fn write<S: Service>(
     service: &mut S,
     values: &Encoder<S::Value>,
     command: &SetValue,

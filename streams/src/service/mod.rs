@@ -12,12 +12,12 @@
 //!
 //! Both are committed with the outputs, restored from the changelog, and exported.
 //!
-//! [`ProcessorDriver`]: crate::testing::ProcessorDriver
+//! [`ProcessorDriver`]: engine::testing::ProcessorDriver
 
 use serde::{Serialize, de::DeserializeOwned};
 
-pub use crate::runtime::store::StoreError;
-pub use crate::runtime::task::{
+pub use crate::store::StoreError;
+pub use crate::task::{
     epoch::Outputs,
     objects::{Entry, Objects},
     processor::{Context, Event, Failure, Processor, Reason, Record, Rejected, Value},

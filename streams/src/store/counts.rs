@@ -12,7 +12,7 @@ use super::{
     OBJECT, Store, StoreError, id_index::IdIndex, rows::Rows, secondary_index::SecondaryIndex,
 };
 
-/// The class of an object (see [`Value::class`](crate::runtime::task::processor::Value::class)).
+/// The class of an object (see [`Value::class`](crate::task::processor::Value::class)).
 pub type Class = u8;
 
 /// A change of an object's class by a commit. `None` means that the object has no class, or does not exist.
@@ -130,7 +130,7 @@ impl Store {
     }
 
     /// Like [`Self::counts`], with the digest of each class.
-    pub(crate) fn digests(&self) -> Option<BTreeMap<Class, IdDigest>> {
+    pub fn digests(&self) -> Option<BTreeMap<Class, IdDigest>> {
         let counts = self.counts.lock();
         counts.next.is_none().then(|| counts.by_class.clone())
     }
@@ -170,7 +170,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::runtime::store::{StoreResources, row_key};
+    use crate::store::{StoreResources, row_key};
 
     /// The class of an object in this test is the first byte of its row.
     fn class(row: &[u8]) -> Option<Class> {

@@ -8,7 +8,7 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::runtime::store::{DIGEST, rows::Row};
+use super::{DIGEST, rows::Row};
 
 /// How often the owner of a store writes a digest if rows change, in ms.
 pub const INTERVAL_MS: i64 = 1_000;

@@ -80,7 +80,7 @@ impl DiscardReason {
     }
 }
 
-/// The folder of an instance's stores. Only one process may use it: see [`crate::runtime::instance::identity`].
+/// The folder of an instance's stores. Only one process may use it: see [`crate::instance::identity`].
 #[derive(Clone)]
 pub struct StoreFolder {
     path: PathBuf,

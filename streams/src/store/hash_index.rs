@@ -10,7 +10,7 @@ use hashbrown::HashTable;
 
 /// The hash of a key. It is the same everywhere in this process, but differs between processes.
 #[inline]
-pub(crate) fn hash(key: &[u8]) -> Hash {
+pub fn hash(key: &[u8]) -> Hash {
     use std::hash::{BuildHasher as _, Hasher as _};
     static SEED: LazyLock<RandomState> = LazyLock::new(RandomState::default);
     let mut hasher = SEED.build_hasher();
@@ -25,16 +25,16 @@ pub(crate) fn hash_of_row(row: &[u8]) -> Hash {
 
 /// The hash of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Hash(u32);
+pub struct Hash(u32);
 
 impl Hash {
     /// The hash, spread over 64 bits for hash tables and filters.
-    pub(crate) fn spread(self) -> u64 {
+    pub fn spread(self) -> u64 {
         u64::from(self.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
 
     /// Maps the hash to one of `count` buckets.
-    pub(crate) fn bucket(self, count: usize) -> usize {
+    pub fn bucket(self, count: usize) -> usize {
         let number = (self.spread() >> u32::BITS) as u32;
         (number as usize * count) >> u32::BITS
     }
@@ -42,7 +42,7 @@ impl Hash {
 
 /// Converts a position or a length, which must be less than 4 GiB.
 #[inline]
-pub(crate) fn to_u32(number: usize) -> u32 {
+pub fn to_u32(number: usize) -> u32 {
     u32::try_from(number).expect("less than 4 GiB")
 }
 

@@ -54,7 +54,7 @@ impl IdIndex {
 impl Store {
     /// Visits the sorted ids of the objects whose class is listed. Returns `false`, and visits none, if they are too many for
     /// the index. All calls must pass the same functions, and only the owner of the store may call this.
-    pub(crate) fn scan_ids(
+    pub fn scan_ids(
         &self,
         class: fn(&[u8]) -> Option<Class>,
         is_listed: fn(Class) -> bool,
@@ -101,7 +101,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::runtime::store::{StoreResources, row_key};
+    use crate::store::{StoreResources, row_key};
 
     #[test]
     fn ids_that_need_too_much_memory_get_no_index() {

@@ -1,6 +1,6 @@
 //! A Bloom filter that grows.
 
-use crate::runtime::store::hash_index::Hash;
+use super::hash_index::Hash;
 
 /// Number of 64-bit words in the first layer. Each further layer is `GROWTH` times as large as the one before.
 const FIRST_WORDS: usize = 1 << 10;
@@ -80,7 +80,7 @@ impl KeyFilter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::store::hash_index::hash;
+    use crate::store::hash_index::hash;
 
     fn key(number: u32) -> Hash {
         hash(&number.to_be_bytes())

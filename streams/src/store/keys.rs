@@ -6,16 +6,16 @@ use common::schema::Capability;
 pub const OBJECT: u8 = b'o';
 /// Prefix of the rows of named stores. They count as objects for digests and restores, but a scan of the objects ends before
 /// them. Object ids are UTF-8, and the prefix is long enough that no binary key has it by chance.
-pub(crate) const NAMED: &[u8] = b"o\xff\xff\xff\xff\xff\xff\xff\xff";
+pub const NAMED: &[u8] = b"o\xff\xff\xff\xff\xff\xff\xff\xff";
 /// The layout that this release announces to other instances; see [`Capability`].
 pub const OBJECT_LAYOUT: u8 = Capability::NEWEST_LAYOUT;
 /// Key of the row in which a processor keeps what belongs to the whole partition. Sorts between objects and source offsets.
-pub(crate) const PROCESSOR: u8 = b'p';
+pub const PROCESSOR: u8 = b'p';
 /// Prefix of the rows that hold timers. They are not in the changelog, but derived from the values (see
-/// [`crate::runtime::task::timers`]).
+/// [`crate::task::timers`]).
 pub const TIMER: u8 = b't';
 /// Key of the row with the partition's clock. Each commit writes it, after the objects and the processor's row.
-pub(crate) const CLOCK: u8 = b'x';
+pub const CLOCK: u8 = b'x';
 /// Key of the row that holds the source offset (see [`Store::source_offset`](super::Store::source_offset)).
 pub const SOURCE: u8 = b'y';
 /// Key of the row that holds a digest of all objects. Sorts after all other keys.
@@ -31,18 +31,18 @@ pub fn row_key(prefix: u8, key: &[u8]) -> Vec<u8> {
 }
 
 /// Key of the row that holds the offset of an added source partition. Sorts after [`SOURCE`].
-pub(crate) fn added_source_key(added: u32) -> Vec<u8> {
+pub fn added_source_key(added: u32) -> Vec<u8> {
     row_key(SOURCE, &added.to_be_bytes())
 }
 
 /// Key of the row with the bookmark of a source partition. Sorts after the keys of all source offsets.
-pub(crate) fn bookmark_key(partition: u32) -> [u8; 6] {
+pub fn bookmark_key(partition: u32) -> [u8; 6] {
     let [a, b, c, d] = partition.to_be_bytes();
     [SOURCE, 0xfe, a, b, c, d]
 }
 
 /// Whether this is the key of an object's row, or of a row in a [named store](NAMED).
-pub(crate) fn is_object(key: &[u8]) -> bool {
+pub fn is_object(key: &[u8]) -> bool {
     key.first() == Some(&OBJECT)
 }
 

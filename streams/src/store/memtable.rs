@@ -26,7 +26,7 @@ use super::{
     pending::PendingRows,
     rows::RowRef,
 };
-use crate::runtime::kafka::LOOK_AHEAD;
+use crate::kafka::LOOK_AHEAD;
 
 /// The filter of the keys in RocksDB may take at most one eighth of the store's memory for rows. A larger filter is
 /// dropped.

@@ -85,7 +85,7 @@ impl Store {
     }
 
     /// The offset of the store's last changelog record, if this instance wrote the record and has not read it since.
-    /// [`crate::runtime::restore`] checks that the changelog has the record.
+    /// [`crate::restore`] checks that the changelog has the record.
     ///
     /// # Errors
     /// If RocksDB fails.
@@ -122,7 +122,7 @@ impl Store {
         }))
     }
 
-    /// The digest of all rows (see [`crate::runtime::store::digest`]), if it is known without reading them.
+    /// The digest of all rows (see [`super::digest`]), if it is known without reading them.
     ///
     /// # Errors
     /// If RocksDB fails.
@@ -184,7 +184,7 @@ impl Store {
         Ok(Some(i64::from_be_bytes(offset)))
     }
 
-    /// The generation of the application to which the rows belong (see [`crate::runtime::membership::Plan::generation`]), if
+    /// The generation of the application to which the rows belong (see [`crate::membership::Plan::generation`]), if
     /// it is known.
     ///
     /// # Errors

@@ -14,17 +14,16 @@ use std::{
     time::Instant,
 };
 
-use parking_lot::{Mutex, RwLock};
-use rocksdb::{DB, DEFAULT_COLUMN_FAMILY_NAME, ReadOptions};
-
 use counts::ClassCounts;
 use hash_index::{Hash, hash_of_row};
 use keys::{NAMED, is_object};
 use memtable::{MemtableLookup, Memtables};
 use meta::{COMPLETE, NEVER};
+use parking_lot::{Mutex, RwLock};
+use rocksdb::{DB, DEFAULT_COLUMN_FAMILY_NAME, ReadOptions};
 use rows::RowRef;
 
-use crate::runtime::kafka::LOOK_AHEAD;
+use crate::kafka::LOOK_AHEAD;
 
 mod counts;
 pub mod digest;
@@ -32,10 +31,10 @@ mod disk_reads;
 mod error;
 mod flush_schedule;
 mod folder;
-pub(crate) mod hash_index;
+pub mod hash_index;
 mod id_index;
 mod key_filter;
-pub(crate) mod keys;
+pub mod keys;
 pub(crate) mod last_rows;
 pub mod memory;
 mod memtable;

@@ -14,7 +14,7 @@ pub struct Origin {
 
 impl Origin {
     /// Key of the row for a source partition. Sorts after the keys of all source offsets and bookmarks.
-    pub(crate) fn key(partition: u32) -> Vec<u8> {
+    pub fn key(partition: u32) -> Vec<u8> {
         [&[SOURCE, 0xff][..], &partition.to_be_bytes()].concat()
     }
 

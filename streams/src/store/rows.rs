@@ -2,10 +2,8 @@
 
 use std::ops::{Bound, Range, RangeBounds};
 
-use crate::runtime::{
-    kafka::produce::{KeyValue, PinnedRecords},
-    store::hash_index::to_u32,
-};
+use super::hash_index::to_u32;
+use crate::kafka::produce::{KeyValue, PinnedRecords};
 
 /// Memory of a row in addition to its key and value, in bytes.
 pub const ROW_BYTES: usize = size_of::<Span>();

@@ -237,7 +237,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::runtime::store::{StoreResources, row_key};
+    use crate::store::{StoreResources, row_key};
 
     fn is_marked(row: &[u8]) -> bool {
         row == [1]

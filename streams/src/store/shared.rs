@@ -18,8 +18,8 @@ use super::{
     StoreError,
     disk_reads::DiskReads,
     folder::{MAX_OFFLINE_MS, is_older, max_offline_ms},
+    memory::{Loan, MemoryPool},
 };
-use crate::runtime::store::memory::{Loan, MemoryPool};
 
 /// Maximum size of one RocksDB memtable. [`StoreResources`] limits the sum of all.
 const MEMTABLE_BYTES: usize = 16 << 20;

@@ -16,7 +16,7 @@ use super::{intake::SourceRecord, legacy};
 /// Time between two regular ticks, in ms.
 pub(crate) const TICK_INTERVAL_MS: i64 = 5_000;
 /// If ticks were announced, a longer gap between two records is an outage; in ms.
-pub(crate) const MAX_GAP_MS: i64 = 2 * TICK_INTERVAL_MS;
+pub const MAX_GAP_MS: i64 = 2 * TICK_INTERVAL_MS;
 /// While ticks are overdue, ordinary records count as ticks once they have arrived without a gap for this time, in ms.
 const STEADY_MS: i64 = 3 * MAX_GAP_MS;
 /// An outage is remembered for as long as it has lasted, but at least for this time, in ms.
@@ -24,33 +24,33 @@ const MIN_REMEMBERED_MS: i64 = 5 * 60_000;
 
 /// A record that only lets time pass. Its schema is [`common::schema::TICK`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Tick {
-    pub(crate) partition: i32,
+pub struct Tick {
+    pub partition: i32,
     /// The wall clock of the instance that wrote the tick.
-    pub(crate) issued_at_ms: i64,
+    pub issued_at_ms: i64,
     /// Does another tick follow within [`TICK_INTERVAL_MS`]?
-    pub(crate) repeats: bool,
+    pub repeats: bool,
     /// The copies of all records before this time precede the tick. `None` stands for the time of the tick.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) copied_until_ms: Option<i64>,
+    pub copied_until_ms: Option<i64>,
 }
 
 impl Tick {
-    pub(crate) const KEY: &[u8] = common::kafka::tick::KEY;
+    pub const KEY: &[u8] = common::kafka::tick::KEY;
 
     /// The form for a header. Some consumers fail at a header that is not text.
-    pub(crate) fn to_json(self) -> String {
+    pub fn to_json(self) -> String {
         serde_json::json!(self).to_string()
     }
 
     /// Is this a tick whose header was dropped by a tool that has copied the topic?
-    pub(crate) fn is_stripped(record: &SourceRecord<'_>) -> bool {
+    pub fn is_stripped(record: &SourceRecord<'_>) -> bool {
         record.key == Some(Self::KEY) && record.value.is_none()
     }
 
     /// The tick in a record. The schema is not looked up, so that time passes while the registry is down.
     #[inline]
-    pub(crate) fn of(record: &SourceRecord<'_>) -> Option<Self> {
+    pub fn of(record: &SourceRecord<'_>) -> Option<Self> {
         if record.key != Some(Self::KEY) {
             return None;
         }
@@ -64,9 +64,9 @@ impl Tick {
 
 /// The time of a partition. It is stored, so a change needs a new layout of the clock's row.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LogClock {
+pub struct LogClock {
     /// The highest timestamp that was read.
-    pub(crate) now_ms: i64,
+    pub now_ms: i64,
     /// The time of the last tick, if that has announced another one.
     tick_ms: Option<i64>,
     /// The end of the last gap.
@@ -90,7 +90,7 @@ pub(super) struct CopyTimes {
 impl LogClock {
     /// Moves on to the timestamp of the next record. An earlier timestamp changes nothing.
     #[inline(always)]
-    pub(crate) fn advance(&mut self, timestamp_ms: i64) {
+    pub fn advance(&mut self, timestamp_ms: i64) {
         if timestamp_ms.saturating_sub(self.now_ms) > MAX_GAP_MS {
             self.note_gap(timestamp_ms);
         }
@@ -109,7 +109,7 @@ impl LogClock {
     }
 
     /// Call this after [`Self::advance`] if the record is a tick.
-    pub(crate) fn tick(&mut self, tick: Tick) {
+    pub fn tick(&mut self, tick: Tick) {
         self.tick_ms = tick.repeats.then_some(self.now_ms);
         let said_ms = tick.copied_until_ms.unwrap_or(i64::MAX).min(self.now_ms);
         // Early in an outage, the next copy can still show that it has not begun yet.
@@ -120,7 +120,7 @@ impl LogClock {
     }
 
     /// The earliest time at which a copy takes effect whose original was written at `written_ms`.
-    pub(crate) fn time_of_copy(&self, written_ms: i64) -> i64 {
+    pub fn time_of_copy(&self, written_ms: i64) -> i64 {
         written_ms.max(self.copies.complete_ms).min(self.now_ms)
     }
 
@@ -145,12 +145,12 @@ impl LogClock {
     }
 
     /// Says that no further copy will come.
-    pub(crate) fn end_copies(&mut self) {
+    pub fn end_copies(&mut self) {
         self.copies.awaited_ms = 0;
     }
 
     #[inline(always)]
-    pub(crate) fn awaits_copies(&self) -> bool {
+    pub fn awaits_copies(&self) -> bool {
         self.copies.complete_ms < self.copies.awaited_ms
     }
 
@@ -164,7 +164,7 @@ impl LogClock {
     }
 
     /// The time before `at_ms` whose copies are still missing, if that is longer than usual.
-    pub(crate) fn copy_lag_at(&self, at_ms: i64) -> Option<Range<i64>> {
+    pub fn copy_lag_at(&self, at_ms: i64) -> Option<Range<i64>> {
         let lag = self.copies.complete_ms..at_ms;
         (self.awaits_copies() && lag.end.saturating_sub(lag.start) > MAX_GAP_MS).then_some(lag)
     }
@@ -176,7 +176,7 @@ impl LogClock {
     }
 
     /// Begins again at `now_ms`, because the clock was ahead.
-    pub(crate) fn set_back(&mut self, now_ms: i64) {
+    pub fn set_back(&mut self, now_ms: i64) {
         *self = Self {
             now_ms,
             ..Self::default()
@@ -184,7 +184,7 @@ impl LogClock {
     }
 
     /// A clock for the objects of all these `clocks`. An outage has begun when the first one with timers has stopped.
-    pub(crate) fn interrupted<'c>(clocks: impl Iterator<Item = &'c Self> + Clone) -> Self {
+    pub fn interrupted<'c>(clocks: impl Iterator<Item = &'c Self> + Clone) -> Self {
         let now_ms = clocks.clone().map(|one| one.now_ms).max().unwrap_or(0);
         let ticking = clocks.filter(|one| one.tick_ms.is_some());
         let outage = ticking.map(|one| one.now_ms).min().unwrap_or(now_ms)..now_ms;
@@ -204,7 +204,7 @@ impl LogClock {
 
     /// The outages that began before `at_ms` and are still remembered then, the newest first.
     #[inline]
-    pub(crate) fn outages_at(&self, at_ms: i64) -> impl Iterator<Item = &Range<i64>> {
+    pub fn outages_at(&self, at_ms: i64) -> impl Iterator<Item = &Range<i64>> {
         let all = self.outages.iter().rev();
         all.filter(move |outage| outage.start < at_ms && at_ms < remembered_until_ms(outage))
     }
@@ -216,7 +216,7 @@ impl LogClock {
 }
 
 /// From this time on, an outage has no effect.
-pub(crate) fn remembered_until_ms(outage: &Range<i64>) -> i64 {
+pub fn remembered_until_ms(outage: &Range<i64>) -> i64 {
     let length_ms = outage.end.saturating_sub(outage.start);
     outage.end.saturating_add(length_ms.max(MIN_REMEMBERED_MS))
 }

@@ -2,12 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::runtime::{
-    store::{
-        Store, StoreError, digest,
-        keys::{CLOCK, PROCESSOR},
-    },
-    task::{clock::LogClock, published::OutputMark, replay::ReplayEnd, rules_id::RulesId},
+use super::{clock::LogClock, published::OutputMark, replay::ReplayEnd, rules_id::RulesId};
+use crate::store::{
+    Store, StoreError, digest,
+    keys::{CLOCK, PROCESSOR},
 };
 
 /// First byte of the row.
@@ -20,7 +18,7 @@ type Unused = Vec<(i64, i64)>;
 
 /// Why the results of a commit do not follow from the previous commit and the records in between. Rows keep a variant as its index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Discontinuity {
+pub enum Discontinuity {
     /// The timestamps of the records could not be used.
     WallClock,
     /// An earlier release has made the commit, or was running beside this one. It decides by other rules.
@@ -37,47 +35,47 @@ pub(crate) enum Discontinuity {
 
 /// Times are in ms since 1970.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClockRow {
-    pub(crate) clock: LogClock,
+pub struct ClockRow {
+    pub clock: LogClock,
     /// The time of the last processed record. While the next record waits, the clock is ahead of this time.
-    pub(crate) record_ms: i64,
+    pub record_ms: i64,
     /// The time of the processor's last event, if the task [orders its timers](super::hooks::TaskDuties::orders_timers).
-    pub(crate) event_ms: i64,
+    pub event_ms: i64,
     /// All that was due before this time is done, for all keys.
-    pub(crate) settled_ms: i64,
+    pub settled_ms: i64,
     /// The next offset of the source partition.
-    pub(crate) next_offset: i64,
+    pub next_offset: i64,
     /// The digest of all objects.
-    pub(crate) digest: u64,
+    pub digest: u64,
     /// See [`processor_digest`].
-    pub(crate) processor_digest: u64,
+    pub processor_digest: u64,
     /// The schemas of recent records. A processor that stores records needs them after a takeover.
-    pub(crate) schema_ids: Vec<u32>,
+    pub schema_ids: Vec<u32>,
     /// The wall clock when the partition's first task started. Earlier outputs are from before a reset.
-    pub(crate) created_ms: i64,
+    pub created_ms: i64,
     /// See [`RulesId::spelling`].
-    pub(crate) rules_id: u64,
+    pub rules_id: u64,
     /// See [`RulesId::meaning`]. It is stored after all other fields.
     #[serde(skip)]
-    pub(crate) rules_meaning: u64,
+    pub rules_meaning: u64,
     /// Has the partition ever had another `rules_id`?
-    pub(crate) has_had_other_rules: bool,
+    pub has_had_other_rules: bool,
     /// The number of discontinuities so far, and the last one.
-    pub(crate) discontinuities: Option<(u64, Discontinuity)>,
+    pub discontinuities: Option<(u64, Discontinuity)>,
     /// When the present rules took effect; `None` once they have reached all values.
-    pub(crate) new_rules_ms: Option<i64>,
+    pub new_rules_ms: Option<i64>,
     /// Has an import separated the values from their log? Then the time until the next start counts as an outage.
-    pub(crate) is_interrupted: bool,
+    pub is_interrupted: bool,
     /// Set until a replay has published its differences.
-    pub(crate) replay: Option<ReplayEnd>,
-    pub(crate) outputs: OutputMark,
+    pub replay: Option<ReplayEnd>,
+    pub outputs: OutputMark,
     /// Did the stored row lack fields that this release writes?
     #[serde(skip)]
-    pub(crate) is_of_earlier_release: bool,
+    pub is_of_earlier_release: bool,
 }
 
 /// The digest of the processor's own row; 0 if it has none.
-pub(crate) fn processor_digest(row: Option<&[u8]>) -> u64 {
+pub fn processor_digest(row: Option<&[u8]>) -> u64 {
     row.map_or(0, |row| digest::of_row(&[PROCESSOR], row))
 }
 
@@ -88,7 +86,7 @@ impl ClockRow {
         row.transpose().map_err(|why| store.corrupt(&[CLOCK], why))
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         match bytes {
             // A row may end before its last four fields, or before what follows them. Zeros give them their defaults.
             [LAYOUT, rest @ ..] => {
@@ -106,7 +104,7 @@ impl ClockRow {
         }
     }
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(LAYOUT);
         postcard::to_extend(
             &(self, Unused::new(), self.rules_meaning, self.clock.copies),
@@ -115,16 +113,16 @@ impl ClockRow {
         .unwrap_or_else(|error| unreachable!("a row serialises: {error}"));
     }
 
-    pub(crate) fn rules(&self) -> RulesId {
+    pub fn rules(&self) -> RulesId {
         RulesId::new(self.rules_id, self.rules_meaning)
     }
 
-    pub(crate) fn note(&mut self, why: Discontinuity) {
+    pub fn note(&mut self, why: Discontinuity) {
         let before = self.discontinuities.map_or(0, |(count, _)| count);
         self.discontinuities = Some((before + 1, why));
     }
 
-    pub(crate) fn note_schema(&mut self, id: u32) {
+    pub fn note_schema(&mut self, id: u32) {
         self.schema_ids.retain(|known| *known != id);
         if self.schema_ids.len() == MAX_SCHEMAS {
             self.schema_ids.remove(0);

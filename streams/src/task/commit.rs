@@ -8,7 +8,7 @@ use super::{
     hooks::TaskProcessor,
     load_row, replay,
 };
-use crate::runtime::store::{ClassChange, keys::PROCESSOR, rows::Rows};
+use crate::store::{ClassChange, keys::PROCESSOR, rows::Rows};
 
 /// How far the epochs of a task have come. One epoch is being filled, while the previous one may still wait for its
 /// commit.
@@ -52,7 +52,7 @@ impl<P: TaskProcessor> Task<P> {
     }
 
     /// The number of outputs in the current epoch.
-    pub(crate) fn output_count(&self) -> usize {
+    pub fn output_count(&self) -> usize {
         self.outputs.len()
     }
 

@@ -13,7 +13,7 @@ use super::{
     intake::{self, Intake, TaskRecord},
     processor::{Failure, Reason, Rejected},
 };
-use crate::runtime::kafka::headers::{ORIGINAL_KEY, Original};
+use crate::kafka::headers::{ORIGINAL_KEY, Original};
 
 impl<P: TaskProcessor> Task<P> {
     /// Forwards a record to the partition of its key. It was read from `added`, a partition that was added to the

@@ -2,14 +2,11 @@
 
 use common::{kafka::topics::LARGEST_RECORD_BYTES, schema::DeadLetter};
 
-use crate::metrics::DEAD_LETTERS;
-use crate::runtime::{
-    kafka::offsets::kafka_partition,
-    task::{
-        intake::SourceRecord,
-        processor::{Reason, Rejected},
-    },
+use super::{
+    intake::SourceRecord,
+    processor::{Reason, Rejected},
 };
+use crate::{kafka::offsets::kafka_partition, metrics::DEAD_LETTERS};
 
 /// Maximum size of the original key and value in a dead letter, in bytes. The key counts twice, because it is also the
 /// key of the dead letter. The remaining 64 KiB are for the detail, names and framing.

@@ -1,6 +1,6 @@
 //! Decides when a task writes a digest to its changelog.
 
-use crate::runtime::store::{
+use crate::store::{
     digest::{self, Digest},
     rows::Rows,
 };

@@ -6,18 +6,18 @@ use std::{
     sync::{Arc, Weak},
 };
 
+use super::{
+    count_dead_letter,
+    processor::{Reason, Rejected},
+};
 use crate::metrics::ResultCounts;
-pub use crate::runtime::store::rows::{ROW_BYTES, Row, Rows};
-use crate::runtime::{
+pub use crate::store::rows::{ROW_BYTES, Row, Rows};
+use crate::{
     kafka::{
         headers::Headers,
         produce::{KeyValue, PinnedRecords},
     },
     store::{ClassChange, Store, StoreError, rows::trim},
-    task::{
-        count_dead_letter,
-        processor::{Reason, Rejected},
-    },
 };
 
 /// The part of an epoch that belongs to one task. Immutable.
@@ -110,7 +110,7 @@ pub struct Outputs {
     /// The headers of the records that have any, by index.
     headers: BTreeMap<usize, Headers>,
     header_bytes: usize,
-    pub(crate) counts: ResultCounts,
+    pub counts: ResultCounts,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -134,7 +134,7 @@ impl Outputs {
         self.push_with(Destination::States, key, write);
     }
 
-    pub(crate) fn push_with(
+    pub fn push_with(
         &mut self,
         destination: Destination,
         key: &[u8],

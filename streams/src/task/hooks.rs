@@ -148,23 +148,23 @@ impl<P: Processor> TaskProcessor for P {
 pub struct TaskDuties {
     /// Fire all due timers in order before each record, and skip those that fail. Without this, keys must be independent, and the
     /// processor must fire the due timers of a key before each other event of that key.
-    pub(crate) orders_timers: bool,
+    pub orders_timers: bool,
     /// Undo an event that makes a value too large.
-    pub(crate) checks_sizes: bool,
+    pub checks_sizes: bool,
     /// Commit after an undone record, so that the next bad one does not discard this progress.
-    pub(crate) commits_after_undo: bool,
+    pub commits_after_undo: bool,
     /// Store how far another topic was copied to the source topic.
-    pub(crate) stores_source_positions: bool,
+    pub stores_source_positions: bool,
     /// Keep [`record_time_ms`](super::processor::Context::record_time_ms) in forwarded records and dead letters.
-    pub(crate) keeps_record_times: bool,
+    pub keeps_record_times: bool,
     /// Do not start without the schemas of stored records, because decisions depend on them. Only scenarios store records.
-    pub(crate) awaits_stored_schemas: bool,
+    pub awaits_stored_schemas: bool,
     /// Let a copy take effect at the time of its original. Keys must be independent for that.
-    pub(crate) dates_copies: bool,
+    pub dates_copies: bool,
 }
 
 impl TaskDuties {
-    pub(crate) const NONE: Self = Self::all(false);
+    pub const NONE: Self = Self::all(false);
 
     const fn all(is_on: bool) -> Self {
         Self {
@@ -182,12 +182,12 @@ impl TaskDuties {
 /// The last outputs of a key, at the end of a replay. `None` is a tombstone, or no output.
 #[derive(Debug)]
 pub struct KeyOutputs<'a> {
-    pub(crate) key: &'a [u8],
+    pub key: &'a [u8],
     /// What the output topic has.
-    pub(crate) published: Option<&'a [u8]>,
-    pub(crate) replayed: Option<&'a [u8]>,
+    pub published: Option<&'a [u8]>,
+    pub replayed: Option<&'a [u8]>,
     /// Must an equal output be published, too?
-    pub(crate) republishes: bool,
+    pub republishes: bool,
 }
 
 impl KeyOutputs<'_> {
@@ -205,13 +205,13 @@ fn datum(value: &[u8]) -> &[u8] {
 /// The time in a record, in ms since 1970.
 #[derive(Debug, Clone, Copy)]
 pub struct ProducerTime {
-    pub(crate) at_ms: i64,
+    pub at_ms: i64,
     /// True if an instance has set the time. Such a time cannot confirm this instance's clock.
-    pub(crate) is_by_instance: bool,
+    pub is_by_instance: bool,
 }
 
 /// What a processor stores about the whole partition.
 #[derive(Debug)]
 pub struct ProcessorRow {
-    pub(crate) bytes: Vec<u8>,
+    pub bytes: Vec<u8>,
 }

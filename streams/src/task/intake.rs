@@ -8,21 +8,19 @@ use common::{
     kafka::partitioner::partition_of,
 };
 
-pub use crate::runtime::kafka::fetch::SourceRecord;
-use crate::runtime::{
-    kafka::headers::RecordHeaders,
-    task::processor::{Reason, Rejected},
-};
+use super::processor::{Reason, Rejected};
+pub use crate::kafka::fetch::SourceRecord;
+use crate::kafka::headers::RecordHeaders;
 
 /// A source record with its headers.
-pub(crate) struct TaskRecord<'r> {
+pub struct TaskRecord<'r> {
     source: &'r SourceRecord<'r>,
     pub(crate) headers: &'r dyn RecordHeaders,
 }
 
 impl<'r> TaskRecord<'r> {
     #[inline(always)]
-    pub(crate) fn new(source: &'r SourceRecord<'r>, headers: &'r dyn RecordHeaders) -> Self {
+    pub fn new(source: &'r SourceRecord<'r>, headers: &'r dyn RecordHeaders) -> Self {
         Self { source, headers }
     }
 }

@@ -17,7 +17,7 @@ use common::avro::{
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::Semaphore};
 
-use crate::runtime::task::Schemas;
+use super::Schemas;
 
 /// How long to wait before asking the registry again for a schema id that it did not know.
 const UNKNOWN_FOR: Duration = Duration::from_secs(10);

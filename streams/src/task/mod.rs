@@ -1,7 +1,7 @@
 //! A task: one source partition, its store, its timers and its processor.
 //!
 //! A task does no I/O except reads of its own store. Its caller passes in records, the time and the results of commits,
-//! and takes out epochs. The same code runs under a worker and under [`crate::testing::TestDriver`].
+//! and takes out epochs. The same code runs under a worker and under [`engine::testing::TestDriver`].
 //!
 //! Read `records.rs` first, then `time.rs`, then `commit.rs`. `copies.rs` forwards records and makes dead letters.
 
@@ -18,34 +18,32 @@ use common::{
 
 use crate::{
     metrics::TIMERS_FIRED,
-    runtime::{
-        store::{
-            self, Store, StoreError,
-            keys::PROCESSOR,
-            memory::MemoryPool,
-            origin::{Origin, SourceChange},
-        },
-        task::{
-            clock_row::{ClockRow, Discontinuity},
-            commit::Epochs,
-            digests::Digests,
-            epoch::Outputs,
-            hooks::TaskProcessor,
-            intake::{RecordLimits, TaskRecord},
-            objects::Objects,
-            positions::SourcePositions,
-            processor::{Context, Failure, TaskRequest, Value as _},
-            stores::NamedStores,
-            sweep::Sweep,
-            time::WallClock,
-            timers::Timers,
-            undo::Undo,
-        },
+    store::{
+        self, Store, StoreError,
+        keys::PROCESSOR,
+        memory::MemoryPool,
+        origin::{Origin, SourceChange},
+    },
+    task::{
+        clock_row::{ClockRow, Discontinuity},
+        commit::Epochs,
+        digests::Digests,
+        epoch::Outputs,
+        hooks::TaskProcessor,
+        intake::{RecordLimits, TaskRecord},
+        objects::Objects,
+        positions::SourcePositions,
+        processor::{Context, Failure, TaskRequest, Value as _},
+        stores::NamedStores,
+        sweep::Sweep,
+        time::WallClock,
+        timers::Timers,
+        undo::Undo,
     },
 };
 
-pub(crate) mod clock;
-pub(crate) mod clock_row;
+pub mod clock;
+pub mod clock_row;
 mod commit;
 mod copies;
 mod dead_letter;
@@ -58,9 +56,9 @@ pub mod intake;
 mod legacy;
 pub mod lookup;
 pub mod objects;
-pub(crate) mod positions;
+pub mod positions;
 pub mod processor;
-pub(crate) mod published;
+pub mod published;
 pub(crate) mod raw;
 mod records;
 pub mod replay;
@@ -68,13 +66,11 @@ pub mod rules_id;
 pub mod source_position;
 pub mod stores;
 mod sweep;
-#[cfg(test)]
-mod tests;
 mod time;
 pub mod timers;
 mod undo;
 
-pub use crate::runtime::kafka::headers::{ORIGINAL_TIME, Original};
+pub use crate::kafka::headers::{ORIGINAL_TIME, Original};
 pub use dead_letter::{count_dead_letter, is_truncated, letter as dead_letter};
 pub use epoch_size::EpochSize;
 
@@ -104,7 +100,7 @@ pub enum ProcessOutcome {
 
 /// Why a record must be offered again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RecordWait {
+pub enum RecordWait {
     Schema(u32),
     /// Timers or a sweep must come first.
     DueWork,
@@ -126,10 +122,10 @@ pub struct Task<P: TaskProcessor> {
 
     // The state.
     store: Arc<Store>,
-    objects: Objects<P::Value>,
-    stores: NamedStores,
+    pub objects: Objects<P::Value>,
+    pub stores: NamedStores,
     timers: Timers,
-    time: ClockRow,
+    pub time: ClockRow,
     positions: SourcePositions,
     digests: Digests,
 
@@ -260,7 +256,7 @@ impl<P: TaskProcessor> Task<P> {
             .preload(keys.filter(|key| key.len() <= longest))
     }
 
-    pub(crate) fn processor_mut(&mut self) -> &mut P {
+    pub fn processor_mut(&mut self) -> &mut P {
         &mut self.processor
     }
 
@@ -273,7 +269,7 @@ impl<P: TaskProcessor> Task<P> {
     }
 
     /// See [`SourcePositions::inherit`].
-    pub(crate) fn after_crash_of(mut self, crashed: &Self) -> Self {
+    pub fn after_crash_of(mut self, crashed: &Self) -> Self {
         self.positions.inherit(&crashed.positions);
         self
     }
@@ -331,7 +327,7 @@ impl<P: TaskProcessor> Task<P> {
 
     /// Lets the processor work at `now_ms`, and returns what it has asked for.
     #[inline]
-    pub(crate) fn with_context(
+    pub fn with_context(
         &mut self,
         now_ms: i64,
         record: Option<&TaskRecord<'_>>,
@@ -359,4 +355,32 @@ impl<P: TaskProcessor> Task<P> {
 fn load_row(processor: &mut impl TaskProcessor, store: &Store) -> Result<(), StoreError> {
     let loaded = processor.load_row(store.get(&[PROCESSOR])?.as_deref());
     loaded.map_err(|what| store.corrupt(&[PROCESSOR], what))
+}
+
+#[cfg(test)]
+impl<P: TaskProcessor> Task<P> {
+    /// A task with an empty store in memory, and with these timers.
+    pub(crate) fn with_timers(
+        processor: P,
+        timers: impl IntoIterator<Item = (impl AsRef<[u8]>, i64)>,
+    ) -> Self {
+        let dead_letters = Schema::parse(1, common::schema::DEAD_LETTER).unwrap();
+        let settings = TaskSettings {
+            source_topic: "reports".into(),
+            partitions: 1,
+            limits: RecordLimits {
+                object_id_bytes: 512,
+                record_bytes: intake::MAX_RECORD_BYTES,
+            },
+            dead_letters: Encoder::new(Arc::new(dead_letters)),
+            objects: MemoryPool::of(64 << 20),
+        };
+        let resources = store::StoreResources::in_memory().unwrap();
+        let store = Store::open(&resources, "/test".as_ref(), "test", 0).unwrap();
+        let mut task = Self::new(0, settings, processor, Arc::new(store), 0).unwrap();
+        for (key, due_ms) in timers {
+            task.timers.set(key.as_ref(), due_ms);
+        }
+        task
+    }
 }

@@ -7,7 +7,7 @@ use common::kafka::bookmark::Bookmark;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use crate::runtime::store::{
+use crate::store::{
     SOURCE, Store, StoreError,
     keys::{added_source_key, bookmark_key},
     origin::{Origin, SourceChange},
@@ -20,7 +20,7 @@ const MAX_AHEAD_MS: i64 = 60_000;
 
 /// Keeps commands from being applied twice when records are read again.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CommandTimes {
+pub struct CommandTimes {
     /// When the newest processed command was issued, in ms since 1970.
     newest_ms: i64,
     /// The value of `newest_ms` when the log was last cut or replaced; 0 if it never was.
@@ -36,27 +36,27 @@ impl CommandTimes {
     }
 
     /// When the newest processed command was issued, in ms since 1970.
-    pub(crate) fn newest_ms(&self) -> i64 {
+    pub fn newest_ms(&self) -> i64 {
         self.newest_ms
     }
 
     /// Call this when records may be read again.
-    pub(crate) fn expect_replay(&mut self) {
+    pub fn expect_replay(&mut self) {
         self.replayed_until_ms = self.newest_ms;
     }
 }
 
 /// The row beside the offset of a source partition. Its value is a list of big-endian numbers of 8 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct BookmarkRow {
+pub struct BookmarkRow {
     /// The offset that was stored with this row. If the source offset differs, this row is outdated.
-    pub(crate) next: i64,
-    pub(crate) commands: CommandTimes,
-    pub(crate) last: Option<Bookmark>,
+    pub next: i64,
+    pub commands: CommandTimes,
+    pub last: Option<Bookmark>,
 }
 
 impl BookmarkRow {
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         let times = self.commands;
         let last = self.last.map(|last| {
             let epoch = last.leader_epoch.into();
@@ -68,7 +68,7 @@ impl BookmarkRow {
         out.extend(numbers.flat_map(i64::to_be_bytes));
     }
 
-    pub(crate) fn decode(value: &[u8]) -> Option<Self> {
+    pub fn decode(value: &[u8]) -> Option<Self> {
         let mut numbers = value.as_chunks().0.iter().copied().map(i64::from_be_bytes);
         let next = numbers.next()?;
         let commands = CommandTimes {
@@ -257,7 +257,7 @@ impl SourcePositions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::store::StoreResources;
+    use crate::store::StoreResources;
 
     const NOW_MS: i64 = 1_000_000;
     const LAST: Bookmark = Bookmark {

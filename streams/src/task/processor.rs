@@ -18,14 +18,11 @@ use common::{
 };
 use serde::Deserialize;
 
-use crate::runtime::{
-    kafka::headers::Original,
-    store::StoreError,
-    task::{
-        clock::LogClock, epoch::Outputs, intake::TaskRecord, objects::Objects,
-        positions::CommandTimes, raw::RawRecord, stores::NamedStores, timers::Timers,
-    },
+use super::{
+    clock::LogClock, epoch::Outputs, intake::TaskRecord, objects::Objects, positions::CommandTimes,
+    raw::RawRecord, stores::NamedStores, timers::Timers,
 };
+use crate::{kafka::headers::Original, store::StoreError};
 
 /// Maximum size of a stored or published value with its key, in bytes. The rest of a Kafka record is for its framing.
 pub(crate) const MAX_VALUE_BYTES: usize = LARGEST_RECORD_BYTES - (4 << 10);
@@ -150,7 +147,7 @@ pub enum Event<'a> {
     /// Any source record, for a processor with [`Processor::RAW_RECORDS`].
     Raw(&'a RawRecord<'a>),
     /// A timer that is due. It was already removed from the task's timers. It may be stale: check that the key's value
-    /// still has this timer (see [`crate::runtime::task::timers`]).
+    /// still has this timer (see [`super::timers`]).
     Timer {
         /// The key that the timer was set for.
         key: &'a [u8],
@@ -197,19 +194,19 @@ pub struct Context<'a, V> {
     /// Records for the output topic.
     pub outputs: &'a mut Outputs,
     /// Says which [capabilities](Capability) all running instances have.
-    pub(crate) layout: u8,
-    pub(crate) request: Option<TaskRequest>,
-    pub(crate) clock: &'a LogClock,
-    pub(crate) commands: &'a mut CommandTimes,
+    pub layout: u8,
+    pub request: Option<TaskRequest>,
+    pub clock: &'a LogClock,
+    pub commands: &'a mut CommandTimes,
     /// `None` if the event is not a record.
     pub(crate) record: Option<&'a TaskRecord<'a>>,
     /// Set if the event is a copy, and the processor dates copies.
-    pub(crate) original: Option<Original>,
+    pub original: Option<Original>,
 }
 
 /// What a processor asks its task to do after an event.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum TaskRequest {
+pub enum TaskRequest {
     /// A report is dated in the future, so the partition's clock may be behind.
     DoubtClock,
     /// A copy has taken effect, so timers must wait for further copies until this time, in ms since 1970.
@@ -257,18 +254,18 @@ impl<V> Context<'_, V> {
         self.record?.headers.last(name)
     }
 
-    pub(crate) fn signature(&self) -> Option<Signature> {
+    pub fn signature(&self) -> Option<Signature> {
         self.last_header(C_HEADER)?.try_into().ok()
     }
 
     /// Do all running instances have this capability?
     #[inline(always)]
-    pub(crate) fn all_have(&self, capability: Capability) -> bool {
+    pub fn all_have(&self, capability: Capability) -> bool {
         capability.is_in(self.layout)
     }
 
     /// Notes an operator's command. Rejects it if it may have been applied before.
-    pub(crate) fn admit_command(&mut self, issued_at_ms: i64) -> Result<(), Rejected> {
+    pub fn admit_command(&mut self, issued_at_ms: i64) -> Result<(), Rejected> {
         if self.commands.admit(issued_at_ms, self.now_ms) {
             return Ok(());
         }
@@ -332,7 +329,7 @@ pub const EARLIER_RELEASE: &str =
 
 impl Reason {
     /// Does the task find this before its processor sees the record?
-    pub(crate) fn precedes_processing(self) -> bool {
+    pub fn precedes_processing(self) -> bool {
         matches!(
             self,
             Self::WrongMagicByte

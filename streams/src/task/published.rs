@@ -21,7 +21,7 @@ pub(crate) const NO_OUTPUT: u64 = 0;
 
 /// How far the outputs had come at a commit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct OutputMark {
+pub struct OutputMark {
     /// The [hash](Bookmark::hash) of the last output; `None` if it is not known, as after an import.
     pub(crate) last: Option<u64>,
     /// [`OutputDoubt::since_ms`], if outputs were added during a doubt. Then `last` proves nothing.
@@ -41,17 +41,17 @@ pub(crate) struct OutputDoubt {
 /// A stored row and its published value have equal fingerprints. Without a published value, the functions return `None`.
 #[derive(Debug, Clone, Copy)]
 pub struct Fingerprints {
-    pub(crate) of_row: fn(&[u8]) -> Option<u64>,
-    pub(crate) of_output: fn(&[u8]) -> Option<u64>,
+    pub of_row: fn(&[u8]) -> Option<u64>,
+    pub of_output: fn(&[u8]) -> Option<u64>,
 }
 
 /// A key whose row does not match its last record in the output topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Difference {
-    pub(crate) key: Vec<u8>,
+    pub key: Vec<u8>,
     /// The fingerprint of the row that was compared.
-    pub(crate) stored: Option<u64>,
-    pub(crate) published: Option<Vec<u8>>,
+    pub stored: Option<u64>,
+    pub published: Option<Vec<u8>>,
 }
 
 fn hash(output: Output<'_>) -> u64 {

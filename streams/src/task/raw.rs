@@ -12,7 +12,7 @@ use super::{
     intake::{self, SourceRecord, TaskRecord},
     processor::{Event, Failure, Reason, Rejected, TaskRequest},
 };
-use crate::runtime::kafka::headers::ORIGINAL_KEY;
+use crate::kafka::headers::ORIGINAL_KEY;
 
 /// Maximum length of a key that is not an object id, in bytes. A forwarded record has it in a header.
 const MAX_KEY_BYTES: usize = 8 << 10;

@@ -12,7 +12,7 @@ use super::{
     processor::{Context, Event, Failure, Reason, Record, Rejected, TaskRequest},
     source_position::SourcePosition,
 };
-use crate::runtime::store::StoreError;
+use crate::store::StoreError;
 
 /// A record that the engine itself has written to the source topic. The processor does not see it.
 enum OwnRecord {
@@ -71,7 +71,7 @@ impl<P: TaskProcessor> Task<P> {
 
     /// Like [`Self::process`], for a record with any headers.
     #[inline(always)]
-    pub(crate) fn process_at(
+    pub fn process_at(
         &mut self,
         record: &TaskRecord<'_>,
         schemas: &mut impl Schemas,
@@ -92,7 +92,7 @@ impl<P: TaskProcessor> Task<P> {
 
     /// Processes one record at the time of the task's clock, unless the record must wait.
     #[inline(always)]
-    pub(crate) fn offer(
+    pub fn offer(
         &mut self,
         record: &TaskRecord<'_>,
         schemas: &mut impl Schemas,
@@ -163,10 +163,7 @@ impl<P: TaskProcessor> Task<P> {
     /// A copy takes effect in the past, so its effect must not depend on how far the work in the background has come. It waits
     /// until that is done.
     #[inline(never)]
-    pub(crate) fn prepare_for_copy(
-        &mut self,
-        original: Original,
-    ) -> Result<Option<RecordWait>, Failure> {
+    pub fn prepare_for_copy(&mut self, original: Original) -> Result<Option<RecordWait>, Failure> {
         let has_work = |task: &Self| task.has_due_timers() || task.has_pending_change();
         if has_work(self) && self.fire_due()? && has_work(self) {
             return Ok(Some(RecordWait::DueWork));
@@ -217,7 +214,7 @@ impl<P: TaskProcessor> Task<P> {
 
     /// Moves the position past a record of the task's own partition.
     #[inline(always)]
-    pub(crate) fn pass(&mut self, record: &SourceRecord<'_>) {
+    pub fn pass(&mut self, record: &SourceRecord<'_>) {
         self.epochs.next_offset = Some(record.offset + 1);
         self.time.record_ms = self.time.clock.now_ms;
     }

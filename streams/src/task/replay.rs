@@ -93,7 +93,7 @@ impl<P: TaskProcessor> Task<P> {
     }
 
     /// Says that no further record will be replayed. The last offsets may hold only the ends of transactions.
-    pub(crate) fn note_end_of_log(&mut self) {
+    pub fn note_end_of_log(&mut self) {
         if let Some(end) = &mut self.time.replay {
             end.next_offset = 0;
         }

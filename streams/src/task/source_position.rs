@@ -12,7 +12,7 @@ use common::{
 use serde::{Deserialize, Serialize};
 
 use super::{intake::SourceRecord, stores::NamedKey};
-use crate::runtime::store::Store;
+use crate::store::Store;
 
 /// The name of the store with a row for each copied topic.
 pub const STORE: &str = "source";

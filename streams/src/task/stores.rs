@@ -8,10 +8,8 @@ use std::{collections::BTreeMap, marker::PhantomData, sync::Arc};
 use itertools::Itertools as _;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::runtime::{
-    store::{Store, StoreError, digest, keys::NAMED, rows::Rows},
-    task::{epoch::TaskEpoch, processor::MAX_VALUE_BYTES},
-};
+use super::{epoch::TaskEpoch, processor::MAX_VALUE_BYTES};
+use crate::store::{Store, StoreError, digest, keys::NAMED, rows::Rows};
 
 /// A scan reads at most this number of rows at once, and stops earlier at this size in bytes.
 const PAGE_ROWS: usize = 250;
@@ -178,7 +176,7 @@ impl NamedStores {
     }
 
     /// Replaces a row, and returns its previous value. `None` deletes it.
-    pub(crate) fn put(
+    pub fn put(
         &mut self,
         key: Vec<u8>,
         value: Option<Vec<u8>>,
@@ -196,7 +194,7 @@ impl NamedStores {
     }
 
     /// The first rows from the key `from` on that begin with `prefix`; empty if there are none.
-    pub(crate) fn page(&self, prefix: &[u8], from: &[u8]) -> Result<RowPage, StoreError> {
+    pub fn page(&self, prefix: &[u8], from: &[u8]) -> Result<RowPage, StoreError> {
         let changed = self.changed.range(from.to_vec()..);
         let changed = changed.map(|(key, row)| (&key[..], row.value.as_deref()));
         let staged = self.staged.iter().flat_map(|epoch| epoch.rows.from(from));
@@ -223,7 +221,7 @@ impl NamedStores {
     }
 
     /// Deletes the rows of an object in all stores.
-    pub(crate) fn clear(&mut self, object: &[u8]) -> Result<(), StoreError> {
+    pub fn clear(&mut self, object: &[u8]) -> Result<(), StoreError> {
         let prefix = [NAMED, object, &[SEPARATOR]].concat();
         let mut page = self.page(&prefix, &prefix)?;
         while let Some((last, _)) = page.last().cloned() {

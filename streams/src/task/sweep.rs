@@ -1,14 +1,12 @@
 //! Reads all rows of a task, a few at a time, to find the values that its processor wants to [revisit](TaskProcessor::revisits).
 
-use crate::runtime::{
-    store::{OBJECT, Store, StoreError},
-    task::{
-        Task,
-        clock_row::Discontinuity,
-        hooks::TaskProcessor,
-        processor::{Failure, TaskRequest},
-    },
+use super::{
+    Task,
+    clock_row::Discontinuity,
+    hooks::TaskProcessor,
+    processor::{Failure, TaskRequest},
 };
+use crate::store::{OBJECT, Store, StoreError};
 
 /// The position of a scan.
 pub(super) struct Sweep {

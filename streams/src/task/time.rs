@@ -15,7 +15,7 @@ use super::{
     replay::Phase,
     sweep::Sweep,
 };
-use crate::runtime::{
+use crate::{
     kafka::LOOK_AHEAD,
     store::{
         OBJECT_LAYOUT, StoreError,
@@ -101,17 +101,17 @@ impl<P: TaskProcessor> Task<P> {
         rows.push_with(&[CLOCK], |out| time.encode(out));
     }
 
-    pub(crate) fn time(&self) -> &ClockRow {
+    pub fn time(&self) -> &ClockRow {
         &self.time
     }
 
-    pub(crate) fn time_mut(&mut self) -> &mut ClockRow {
+    pub fn time_mut(&mut self) -> &mut ClockRow {
         &mut self.time
     }
 
     /// Moves the clock on to the timestamp of the record that is offered next.
     #[inline(always)]
-    pub(crate) fn advance(&mut self, timestamp_ms: i64) {
+    pub fn advance(&mut self, timestamp_ms: i64) {
         self.wall.is_followed = false;
         self.time.clock.advance(timestamp_ms);
     }
@@ -137,12 +137,12 @@ impl<P: TaskProcessor> Task<P> {
     }
 
     /// The wall clock decides only when digests and other repeated records are written.
-    pub(crate) fn set_wall_clock(&mut self, wall_ms: i64) {
+    pub fn set_wall_clock(&mut self, wall_ms: i64) {
         self.wall.now_ms = wall_ms;
     }
 
     /// A time before which no timer is due, in ms since 1970.
-    pub(crate) fn next_timer_ms(&self) -> i64 {
+    pub fn next_timer_ms(&self) -> i64 {
         self.timers.next_due_ms()
     }
 
@@ -152,7 +152,7 @@ impl<P: TaskProcessor> Task<P> {
     }
 
     /// Has [`Self::fire_due`] anything to do?
-    pub(crate) fn has_due_work(&self) -> bool {
+    pub fn has_due_work(&self) -> bool {
         self.has_due_timers()
             || self.sweep.is_some()
             || matches!(self.phase(), Phase::Reconciling(_))
@@ -214,12 +214,12 @@ impl<P: TaskProcessor> Task<P> {
     }
 
     /// Like [`Self::fire_timers`], by the task's own clock.
-    pub(crate) fn fire_due(&mut self) -> Result<bool, Failure> {
+    pub fn fire_due(&mut self) -> Result<bool, Failure> {
         self.fire_some(TIMERS_AT_ONCE)
     }
 
     /// Fires up to `limit` timers. If fewer are due, goes on with the sweep.
-    pub(crate) fn fire_some(&mut self, limit: usize) -> Result<bool, Failure> {
+    pub fn fire_some(&mut self, limit: usize) -> Result<bool, Failure> {
         if let Some(error) = self.load_error.take() {
             return Err(error.into());
         }
@@ -299,21 +299,16 @@ impl<P: TaskProcessor> Task<P> {
 mod tests {
     use super::*;
     use crate::{
-        runtime::{
-            service::{Context, JsonValue, Processor},
-            store,
-            task::undo::TIMER_ATTEMPTS,
-        },
-        testing::ProcessorDriver,
+        service::{Context, JsonValue, Processor},
+        store,
+        task::undo::TIMER_ATTEMPTS,
     };
 
-    /// Sets a timer for each record, and publishes the time at which it fires.
+    /// Publishes the time at which a timer fires.
     struct Fragile;
 
     #[derive(serde::Serialize, serde::Deserialize)]
-    struct Due {
-        due_ms: i64,
-    }
+    struct Due;
 
     impl JsonValue for Due {}
 
@@ -326,8 +321,7 @@ mod tests {
             task: &mut Context<'_, Due>,
         ) -> Result<(), Failure> {
             match event {
-                Event::Record(record) => task.timers.set(record.key, record.read::<Due>()?.due_ms),
-                Event::Timer { key: b"bad", .. } | Event::Raw(_) => {
+                Event::Timer { key: b"bad", .. } | Event::Record(_) | Event::Raw(_) => {
                     panic!("a bad timer")
                 }
                 Event::Timer { key, .. } => task
@@ -340,8 +334,7 @@ mod tests {
 
     #[test]
     fn the_clock_continues_after_the_last_timers_of_an_earlier_release() {
-        let mut driver = ProcessorDriver::of_processor(|| Fragile, 0);
-        let task = &mut driver.task;
+        let mut task = Task::with_timers(Fragile, [("", 0); 0]);
         // The record before offset 7 was read at 1,000 ms.
         let bookmark = [7, 0, 0, 6, 0, 990, 1_000, 0]
             .map(i64::to_be_bytes)
@@ -361,14 +354,12 @@ mod tests {
 
     #[test]
     fn timers_fire_at_their_times_and_one_that_panics_is_skipped() {
-        let schema =
-            r#"{"type": "record", "name": "Due", "fields": [{"name": "due_ms", "type": "long"}]}"#;
-        let mut driver = ProcessorDriver::of_processor(|| Fragile, 10);
-        for (key, due_ms) in [("before", 20), ("bad", 30), ("after", 40), ("past", 5)] {
-            driver.record(key, schema, &Due { due_ms });
-        }
-        driver.commit();
-        let task = &mut driver.task;
+        let timers = [("before", 20), ("bad", 30), ("after", 40), ("past", 5)];
+        let mut task = Task::with_timers(Fragile, timers);
+        task.advance(10);
+        let epoch = task.close_epoch().unwrap();
+        epoch.apply_to(task.store(), 1).unwrap();
+        task.committed();
         for _ in 0..TIMER_ATTEMPTS {
             assert!(panics::catch(|| task.fire_timers(99)).is_err());
             assert_eq!(task.note_timer_panic().as_deref(), Some("bad"));

@@ -114,7 +114,7 @@ impl<P: TaskProcessor> Task<P> {
     }
 
     /// Was the last error that of an oversized value? The caller must then call [`Self::abandon`], and can go on.
-    pub(crate) fn must_abandon(&self) -> bool {
+    pub fn must_abandon(&self) -> bool {
         self.undo.must_abandon
     }
 

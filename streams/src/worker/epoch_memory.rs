@@ -3,7 +3,7 @@
 //! Only a backlog needs large epochs. Under a steady load, the worker lends most of its share to the committed rows, which
 //! then move to RocksDB less often.
 
-use crate::runtime::store::memory::{Loan, MemoryPool, Reservation};
+use crate::store::memory::{Loan, MemoryPool, Reservation};
 
 pub(super) struct EpochMemory {
     /// The worker's part of the budget, in bytes.

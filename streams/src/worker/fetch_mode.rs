@@ -13,7 +13,7 @@ use std::{
 use rdkafka::{ClientConfig, Offset, consumer::Consumer as _};
 
 use super::reading::BATCH;
-use crate::runtime::{
+use crate::{
     kafka::{
         fetch::{Fetcher, find_leaders},
         offsets::{self, kafka_partition},

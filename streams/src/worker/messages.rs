@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::runtime::store::{Store, origin::Origin};
+use crate::store::{Store, origin::Origin};
 
 /// An order for a worker.
 pub enum WorkerCommand {

@@ -17,24 +17,21 @@ pub use common::now_ms;
 use rdkafka::consumer::Consumer as _;
 
 use crate::{
+    kafka::fetch::{self, Fetcher},
     metrics::{RECORDS_CONSUMED, SOURCE_LAG},
-    runtime::{
-        kafka::fetch::{self, Fetcher},
-        store::{Store, StoreError},
-        task::{EpochSize, Task, epoch::Epoch, hooks::TaskProcessor, processor::Failure},
-        threads::spawn_thread,
-        worker::{
-            commit::{
-                CommitOptions, CommitOutcome, CommitRequest, Committer, HUNG_CALL_TIMEOUT,
-                StoreAccess,
-            },
-            epoch_memory::EpochMemory,
-            fetch_mode::{FETCH_WAIT, FetchMode, FetchTuner},
-            running::RunningTask,
-            schedule::{CommitSchedule, CommitScope},
-            timer_turns::FiredTimers,
-            watchdog::Watchdog,
+    store::{Store, StoreError},
+    task::{EpochSize, Task, epoch::Epoch, hooks::TaskProcessor, processor::Failure},
+    threads::spawn_thread,
+    worker::{
+        commit::{
+            CommitOptions, CommitOutcome, CommitRequest, Committer, HUNG_CALL_TIMEOUT, StoreAccess,
         },
+        epoch_memory::EpochMemory,
+        fetch_mode::{FETCH_WAIT, FetchMode, FetchTuner},
+        running::RunningTask,
+        schedule::{CommitSchedule, CommitScope},
+        timer_turns::FiredTimers,
+        watchdog::Watchdog,
     },
 };
 

@@ -13,10 +13,7 @@ use std::{
 use common::kafka::bookmark::{self, Bookmark, CopySearch, PartitionLog, PartitionReader, Resume};
 use rdkafka::ClientConfig;
 
-use crate::{
-    metrics::TRUNCATED_RECORDS,
-    runtime::{kafka::offsets::kafka_partition, threads::spawn_thread},
-};
+use crate::{kafka::offsets::kafka_partition, metrics::TRUNCATED_RECORDS, threads::spawn_thread};
 
 /// Pause before a search without an answer is repeated.
 const RETRY_AFTER: Duration = Duration::from_secs(2);

@@ -11,7 +11,7 @@ use super::{
     INTERVALS_WHILE_BEHIND, RunningTask, Worker, WorkerError, position::PositionCheck,
     source::reader_of, stall::StallDetector, waiting::WaitingRecord,
 };
-use crate::runtime::{
+use crate::{
     kafka::{
         LOOK_AHEAD,
         fetch::{Batch, Fetched, Message, Messages, SourceRecord},

@@ -14,7 +14,7 @@ use super::{
     time::PartitionTime,
     waiting::WaitingRecord,
 };
-use crate::runtime::task::{Task, epoch::TaskEpoch, hooks::TaskProcessor};
+use crate::task::{Task, epoch::TaskEpoch, hooks::TaskProcessor};
 
 /// A task with this many uncommitted records commits at once. After larger commits, its standbys would count as behind.
 const MAX_DEFERRED_RECORDS: u64 = 5_000;

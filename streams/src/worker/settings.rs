@@ -16,7 +16,7 @@ use super::{
     time,
     watchdog::Pulse,
 };
-use crate::runtime::{
+use crate::{
     store::memory::MemoryPool,
     task::{TaskSettings, epoch::TaskEpoch, lookup::SchemaLookup},
 };
@@ -84,7 +84,7 @@ pub struct WorkerSettings<P> {
 #[derive(Clone, Default)]
 pub(crate) struct WorkerOptions {
     pub(crate) time: time::TimeSettings,
-    /// See [`InstanceOptions::adapts_to_load`](crate::runtime::instance::InstanceOptions::adapts_to_load).
+    /// See [`InstanceOptions::adapts_to_load`](crate::instance::InstanceOptions::adapts_to_load).
     pub(crate) adapts_to_load: bool,
     pub(crate) has_no_standbys: bool,
     pub(crate) abort_hanging: Option<super::output_check::AbortHanging>,

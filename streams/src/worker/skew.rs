@@ -3,7 +3,7 @@
 //!
 //! The clock that has jumped is taken to be wrong. The time in an agent's report overrules that, as a third opinion.
 
-use crate::runtime::task::hooks::ProducerTime;
+use crate::task::hooks::ProducerTime;
 
 /// Clocks differ if they are further apart than this, in ms.
 pub(super) const MAX_SKEW_MS: i64 = 10_000;

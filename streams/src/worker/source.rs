@@ -21,16 +21,14 @@ use super::{
     waiting::WaitingRecord,
 };
 use crate::{
-    metrics::count_deleted_records,
-    runtime::{
-        kafka::{
-            fetch::{Fetcher, find_leaders},
-            offsets::{self, kafka_partition},
-        },
-        store::origin::{Origin, SourceChange},
-        task::{Task, hooks::TaskProcessor},
-        threads::spawn_thread,
+    kafka::{
+        fetch::{Fetcher, find_leaders},
+        offsets::{self, kafka_partition},
     },
+    metrics::count_deleted_records,
+    store::origin::{Origin, SourceChange},
+    task::{Task, hooks::TaskProcessor},
+    threads::spawn_thread,
 };
 
 type Tasks<P> = BTreeMap<u32, RunningTask<P>>;

@@ -15,7 +15,7 @@ use common::kafka;
 use itertools::Itertools as _;
 use rdkafka::Offset;
 
-use crate::runtime::kafka::offsets::{self, kafka_partition};
+use crate::kafka::offsets::{self, kafka_partition};
 
 /// If a partition cannot be read for this time, the worker is not ready. Kafka replaces a dead leader sooner.
 const UNREADABLE_AFTER: Duration = Duration::from_secs(12);

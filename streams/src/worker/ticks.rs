@@ -11,7 +11,7 @@ use rdkafka::{
     producer::{BaseRecord, Producer as _},
 };
 
-use crate::runtime::{
+use crate::{
     task::clock::{TICK_INTERVAL_MS, Tick},
     threads::spawn_thread,
 };

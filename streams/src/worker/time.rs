@@ -17,7 +17,7 @@ use super::{
     source::SourceConsumer,
     ticks::{AwaitedCopies, TickNeed, start_writer},
 };
-use crate::runtime::{
+use crate::{
     kafka::offsets::kafka_partition,
     task::{
         Schemas, Task,

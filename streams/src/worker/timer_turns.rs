@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{RunningTask, WorkerError};
-use crate::runtime::task::{Task, hooks::TaskProcessor};
+use crate::task::{Task, hooks::TaskProcessor};
 
 /// If a timer is overdue by more than this, in ms, an epoch takes any number of timers.
 const TOO_LATE_MS: i64 = 10_000;
@@ -95,18 +95,13 @@ pub(super) fn keep_up<'t, P: TaskProcessor>(
 mod tests {
     use super::*;
     use crate::{
-        runtime::{
-            service::JsonValue,
-            task::processor::{Context, Event, Failure},
-        },
-        testing::ProcessorDriver,
+        service::JsonValue,
+        task::processor::{Context, Event, Failure},
     };
 
-    /// Sets timers for a record, and publishes the key of each when it fires.
+    /// Publishes the key of each timer that fires.
     #[derive(serde::Serialize, serde::Deserialize)]
-    struct Burst {
-        timers: i64,
-    }
+    struct Burst;
 
     impl JsonValue for Burst {}
 
@@ -118,12 +113,8 @@ mod tests {
             event: Event<'_>,
             task: &mut Context<'_, Self>,
         ) -> Result<(), Failure> {
-            match event {
-                Event::Timer { key, .. } => task.outputs.emit(key, None),
-                _ => {
-                    (0..self.timers)
-                        .for_each(|key| task.timers.set(key.to_string().as_bytes(), 10));
-                }
+            if let Event::Timer { key, .. } = event {
+                task.outputs.emit(key, None);
             }
             Ok(())
         }
@@ -131,18 +122,16 @@ mod tests {
 
     #[test]
     fn timers_keep_up_with_a_backlog_within_limits_of_time_and_memory() {
-        let schema = r#"{"type": "record", "name": "Burst", "fields": [{"name": "timers", "type": "long"}]}"#;
         for (timers, bytes, expected) in [
             (1_100, u64::MAX, 1_100),
             (5_000, u64::MAX, 3_750),
             (1_100, 1, 250),
         ] {
-            let mut driver = ProcessorDriver::of_processor(move || Burst { timers }, 0);
-            driver.record("a", schema, &Burst { timers });
-            driver.task.advance(10);
-            assert!(keep_up([&mut driver.task].into_iter(), bytes).is_ok());
+            let mut task = Task::with_timers(Burst, (0..timers).map(|key| (key.to_string(), 10)));
+            task.advance(10);
+            assert!(keep_up([&mut task].into_iter(), bytes).is_ok());
             assert_eq!(
-                driver.task.output_count(),
+                task.output_count(),
                 expected,
                 "{timers} timers, {bytes} bytes"
             );

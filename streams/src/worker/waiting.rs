@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use common::{avro::wire, kafka::bookmark::Bookmark};
 
 use super::RunningTask;
-use crate::runtime::{
+use crate::{
     kafka::{fetch::Message, headers::Headers},
     task::{
         RecordWait, Schemas as _,

@@ -1,6 +1,6 @@
 //! Detects threads that are stuck, for example a worker whose processor does not return, or a committer whose disk does
 //! not answer. An unavailable broker normally makes no thread stuck, because calls to it time out and are repeated.
-//! [`crate::runtime::worker::commit::HUNG_CALL_TIMEOUT`] describes the exception.
+//! [`super::commit::HUNG_CALL_TIMEOUT`] describes the exception.
 
 use std::{
     collections::BTreeMap,

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use common::kafka::{self, KafkaArgs};
 use e2e::Application;
-use engine::runtime::kafka::fetch::{Fetched, Fetcher};
 use rdkafka::admin::{AdminClient, AdminOptions};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::Consumer as _;
+use streams::kafka::fetch::{Fetched, Fetcher};
 
 const CALL: Duration = Duration::from_secs(30);
 /// Time limit for reading a whole topic.

@@ -3,9 +3,7 @@
 use std::{collections::BTreeMap, hint::black_box};
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use engine::runtime::membership::assign::{
-    AssignmentRules, Candidate, CurrentPlacement, Members, assign,
-};
+use streams::membership::assign::{AssignmentRules, Candidate, CurrentPlacement, Members, assign};
 
 const PARTITIONS: u32 = 1_000;
 const MEMBERS: usize = 30;

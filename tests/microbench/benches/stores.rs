@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Instant};
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use engine::runtime::{
+use streams::{
     store::{OBJECT, Store, StoreResources, row_key, rows::Rows},
     task::epoch::TaskEpoch,
 };

@@ -7,12 +7,12 @@ use std::{
 
 use common::process::recent::RecentNames;
 use parking_lot::{Mutex, MutexGuard};
-
-use super::{missed::MissedTrouble, pace::Pace};
-use crate::runtime::{
+use streams::{
     store::hash_index::hash,
     task::{fates::Fates, processor::Rejected},
 };
+
+use super::{missed::MissedTrouble, pace::Pace};
 
 /// Size of [`AgentActivity::noted`]. Agents that share a slot only cost more time.
 const SLOTS: usize = 1 << 14;

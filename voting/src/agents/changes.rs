@@ -7,7 +7,7 @@ use common::schema::incident::shortened;
 use serde::{Deserialize, Serialize};
 
 use super::mutes::Mutes;
-use crate::voting::silences::PatternSilences;
+use crate::silences::PatternSilences;
 
 /// An object is compared with each change that it has not taken.
 const MAX_CHANGES: usize = 200;
@@ -16,11 +16,11 @@ const MAX_BYTES: usize = 512 << 10;
 
 /// Orders the changes of a partition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct ChangeId(i64);
+pub struct ChangeId(i64);
 
 impl ChangeId {
     /// Comes before all changes that wait.
-    pub(crate) const NONE: Self = Self(0);
+    pub const NONE: Self = Self(0);
 }
 
 /// The mutes and silences between two changes. Stores keep this type.

@@ -1,16 +1,16 @@
 //! What a partition knows about agents, apart from their votes.
 
 use serde::{Deserialize, Serialize};
+use streams::store::{Store, keys::PROCESSOR};
 
 use self::changes::{ChangeQueue, Suppressions};
 use super::{
     silences::PatternSilences,
     votes::row_part::{ReadError, append},
 };
-use crate::runtime::store::{Store, keys::PROCESSOR};
 
 pub mod activity;
-pub(crate) mod changes;
+pub mod changes;
 pub mod missed;
 pub mod mutes;
 mod pace;

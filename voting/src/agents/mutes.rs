@@ -5,8 +5,7 @@ use common::{
     schema::{Mute, MuteAgent, MutesInForce, UnmuteAgent, incident::shortened},
 };
 use serde::{Deserialize, Serialize};
-
-use crate::runtime::task::processor::{Reason, Rejected};
+use streams::task::processor::{Reason, Rejected};
 
 /// Maximum number of muted agents. Their list must fit into a record of the incidents topic.
 const MAX_MUTES: usize = 500;

@@ -15,12 +15,11 @@ use common::{
 };
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
-
-use crate::runtime::task::{
+use streams::task::{
     epoch::Outputs,
     processor::{Reason, Rejected},
 };
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// The detail of each dead letter of this module begins with this text. Dead letters have no reason of their own for signatures,
 /// so this text is part of their stored format. `refuse` writes it, and only [`FailedCheck`] reads it.

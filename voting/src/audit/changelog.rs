@@ -7,24 +7,22 @@
 use std::collections::BTreeMap;
 
 use common::kafka::record::TopicRecord;
+use streams::{
+    store::{
+        OBJECT, digest,
+        keys::{CLOCK, PROCESSOR, is_object},
+    },
+    task::{
+        Original, Schemas, TaskSettings,
+        clock_row::{ClockRow, Discontinuity, processor_digest},
+        intake::SourceRecord,
+        processor::Reason,
+        rules_id::RulesId,
+    },
+};
 
 use super::replay::{Replay, ReplayedOutput};
-use crate::{
-    runtime::{
-        store::{
-            OBJECT, digest,
-            keys::{CLOCK, PROCESSOR, is_object},
-        },
-        task::{
-            Original, Schemas, TaskSettings,
-            clock_row::{ClockRow, Discontinuity, processor_digest},
-            intake::SourceRecord,
-            processor::Reason,
-            rules_id::RulesId,
-        },
-    },
-    voting::{processor::ScenarioProcessor, scenario::Scenario},
-};
+use crate::{processor::ScenarioProcessor, scenario::Scenario};
 
 /// Why a published record is not checked. The text completes "because".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]

@@ -10,28 +10,26 @@ use common::{
     avro::{Schema, wire},
     schema::{Event, INCIDENT_EVENT, Incident, IncidentEvent, ObjectState, STATE, Verdict as _},
 };
+use streams::{
+    kafka::headers::Headers,
+    store::{OBJECT, Store, StoreResources, row_key},
+    task::{
+        Original, ProcessOutcome, Schemas, Task, TaskSettings,
+        clock::Tick,
+        clock_row::ClockRow,
+        epoch::{Destination, TaskEpoch},
+        intake::{SourceRecord, TaskRecord},
+        processor::{Failure, Value as _},
+        timers,
+    },
+};
 
 use super::routines::RoutinePeriods;
 use crate::{
-    runtime::{
-        kafka::headers::Headers,
-        store::{OBJECT, Store, StoreResources, row_key},
-        task::{
-            Original, ProcessOutcome, Schemas, Task, TaskSettings,
-            clock::Tick,
-            clock_row::ClockRow,
-            epoch::{Destination, TaskEpoch},
-            intake::{SourceRecord, TaskRecord},
-            processor::{Failure, Value as _},
-            timers,
-        },
-    },
-    voting::{
-        agents::mutes::Mutes,
-        object::Object,
-        processor::{ScenarioProcessor, view},
-        scenario::Scenario,
-    },
+    agents::mutes::Mutes,
+    object::Object,
+    processor::{ScenarioProcessor, view},
+    scenario::Scenario,
 };
 
 /// The task's changes are written to its store when they have this size, in bytes.

@@ -5,7 +5,7 @@ use std::{cmp::Ordering, collections::BTreeSet};
 use common::schema::{Phase, Severity, Verdict as _};
 
 use super::{Object, VotePosition};
-use crate::voting::{
+use crate::{
     scenario::{Scenario, VoteOf, VoteValue, judge::Judge},
     votes::{
         Decision, MAX_VOTES_BYTES, Opinion, StoredValue, StoredVote,

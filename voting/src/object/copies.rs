@@ -3,9 +3,10 @@
 use std::num::NonZeroI64;
 
 use serde::{Deserialize, Serialize};
+use streams::task::Original;
 
 use super::Object;
-use crate::{runtime::task::Original, voting::scenario::Scenario};
+use crate::scenario::Scenario;
 
 /// Stored rows contain this type.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use common::schema::IncidentDetails;
 
-use crate::voting::votes::row_part::append;
+use crate::votes::row_part::append;
 
 /// The fields come last, and as JSON, because postcard cannot read a value whose type it does not know.
 pub(super) fn encode(details: &IncidentDetails) -> Vec<u8> {

@@ -7,7 +7,7 @@ use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
 use super::{Object, checks::seriousness};
-use crate::voting::{
+use crate::{
     agents::mutes::Mutes,
     scenario::{Case, Scenario, VoteOf},
     votes::{

@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{MAX_WHY_BYTES, Object};
-use crate::voting::{
+use crate::{
     agents::mutes::Mutes,
     scenario::{Scenario, VoteOf},
     votes::AnyTally as _,

@@ -10,6 +10,10 @@ use std::{collections::BTreeMap, ops::Range};
 
 use common::schema::Basis;
 use serde::{Deserialize, Serialize};
+use streams::task::{
+    Original,
+    clock::{LogClock, MAX_GAP_MS, remembered_until_ms},
+};
 
 use super::{
     Object,
@@ -17,17 +21,11 @@ use super::{
     verdict_at,
 };
 use crate::{
-    runtime::task::{
-        Original,
-        clock::{LogClock, MAX_GAP_MS, remembered_until_ms},
-    },
-    voting::{
-        agents::mutes::Mutes,
-        scenario::{Case, Scenario, VoteOf, judge::Judge},
-        votes::{
-            Decision, MAX_VOTES_BYTES, Opinion, StoredValue,
-            checks::{Check, Validity, grace_ms},
-        },
+    agents::mutes::Mutes,
+    scenario::{Case, Scenario, VoteOf, judge::Judge},
+    votes::{
+        Decision, MAX_VOTES_BYTES, Opinion, StoredValue,
+        checks::{Check, Validity, grace_ms},
     },
 };
 

@@ -6,7 +6,7 @@ use common::schema::{Action, Basis, Cause};
 use serde::{Deserialize, Serialize};
 
 use super::CurrentState;
-use crate::voting::votes::{packed, row_part::append};
+use crate::votes::{packed, row_part::append};
 
 /// Maximum number of transitions that a history keeps.
 const MAX_TRANSITIONS: usize = 20;

@@ -6,7 +6,7 @@ use common::schema::{Basis, ObjectState, Verdict as _, incident::shortened};
 use serde::{Deserialize, Serialize};
 
 use super::{Object, checks::is_routine, verdict_at, verdict_index};
-use crate::voting::{
+use crate::{
     scenario::{Scenario, VoteOf, VoteValue, judge::Judge},
     votes::{Decision, Opinion, StoredValue, StoredVote, checks::AgentChecks, expiry},
 };

@@ -21,7 +21,7 @@ use super::{
         expiry, first_report::AlarmVotes, packed::VoteHead,
     },
 };
-use crate::voting::votes::first_report::TroubleThreshold;
+use crate::votes::first_report::TroubleThreshold;
 
 mod checks;
 pub(crate) mod copies;
@@ -35,7 +35,7 @@ pub(crate) mod hold;
 mod numbers;
 mod pruning;
 pub(crate) mod row;
-pub(crate) mod silent;
+pub mod silent;
 mod stored;
 
 pub use super::votes::checks::Event;
@@ -116,14 +116,14 @@ pub struct Object<S: Scenario> {
     pub(crate) schedule: Option<Box<SilenceSchedule>>,
     /// The last change of the mutes or silences that was applied to the object. It is set only if changes were queued
     /// at the time of its last update.
-    pub(crate) last_change: ChangeId,
+    pub last_change: ChangeId,
     /// What the agents measured since the verdict was last normal.
     pub evidence: Option<Box<Evidence>>,
     /// The open incident.
     pub incident: Option<Box<Incident>>,
     pub(crate) trouble: AlarmVotes,
     pub(crate) history: Option<Box<TransitionHistory>>,
-    pub(crate) votes: Votes,
+    pub votes: Votes,
     /// `None` unless an agent has checks.
     pub(crate) checks: Option<Box<Checks>>,
     pub(crate) event_alarm: Option<Box<events::EventAlarm>>,

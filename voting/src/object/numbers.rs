@@ -7,7 +7,7 @@ use common::schema::{
 use serde::{Deserialize, Serialize};
 
 use super::{Object, row::ObjectRow};
-use crate::voting::scenario::Scenario;
+use crate::scenario::Scenario;
 
 /// Stored rows contain this type, so a change needs a new section.
 #[derive(Serialize, Deserialize)]

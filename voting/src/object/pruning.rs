@@ -1,7 +1,7 @@
 //! Keeps an object small: the limit for its reports, and the removal of expired votes.
 
 use super::{Object, VotePosition};
-use crate::voting::{
+use crate::{
     scenario::Scenario,
     votes::{MAX_VOTES_BYTES, StoredVote},
 };

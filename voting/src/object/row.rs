@@ -10,31 +10,30 @@ use common::{
     schema::{Acknowledgement, Evidence, Incident, IncidentDetails, Silence, Verdict as _},
 };
 use serde::de::DeserializeOwned;
+use streams::{store::OBJECT_LAYOUT, task::processor::Value};
 
-use super::copies::CopiedVotes;
 use super::{
-    CurrentState, Object, OverrideRow, details,
+    CurrentState, Object, OverrideRow,
+    copies::CopiedVotes,
+    details,
     early::EarlyReports,
     events::EventAlarm,
     exclusions::Exclusions,
     grace::GracePeriod,
+    history::TransitionHistory,
     hold::AlarmHold,
     numbers::{ExactNumbers, InRow},
 };
 use crate::{
-    runtime::{store::OBJECT_LAYOUT, task::processor::Value},
-    voting::{
-        agents::changes::ChangeId,
-        object::history::TransitionHistory,
-        scenario::{Scenario, VoteOf},
-        silences::SilenceSchedule,
-        votes::{
-            AnyTally as _, Votes,
-            checks::Checks,
-            first_report::{AlarmVotes, FirstAlarmReport},
-            packed,
-            row_part::{append, append_with_length},
-        },
+    agents::changes::ChangeId,
+    scenario::{Scenario, VoteOf},
+    silences::SilenceSchedule,
+    votes::{
+        AnyTally as _, Votes,
+        checks::Checks,
+        first_report::{AlarmVotes, FirstAlarmReport},
+        packed,
+        row_part::{append, append_with_length},
     },
 };
 

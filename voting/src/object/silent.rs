@@ -10,13 +10,13 @@ use common::schema::{
 use itertools::Itertools as _;
 
 use super::{MAX_WHY_BYTES, Object, checks::report_for};
-use crate::voting::{
+use crate::{
     scenario::{Scenario, VoteOf, VoteValue, judge::Judge},
     votes::{Decision, StoredVote, checks::Check},
 };
 
 /// In the explanation of a state, the silent agents follow these words.
-pub(crate) const SILENT_AGENTS: &str = "no longer reporting";
+pub const SILENT_AGENTS: &str = "no longer reporting";
 
 impl<S: Scenario> Object<S> {
     /// Withholds a normal verdict that only the silence of agents has caused.

@@ -7,13 +7,11 @@ use common::schema::{Acknowledgement, Evidence, Silence};
 
 use super::{
     CurrentState, Event, OverrideRow, Withdrawal,
+    history::{HistoryEntry, TransitionHistory},
     row::{ObjectRow, read},
     verdict_since_ms,
 };
-use crate::voting::{
-    object::history::{HistoryEntry, TransitionHistory},
-    votes::StoredVote,
-};
+use crate::votes::StoredVote;
 
 /// The vote of one agent: its latest report, or the latest one about its most serious check.
 #[derive(Debug, Clone, PartialEq, Eq)]

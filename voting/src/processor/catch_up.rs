@@ -6,19 +6,19 @@
 use std::cell::LazyCell;
 
 use common::{process::panics, schema::Cause};
+use streams::{
+    metrics::TIMER_PANICS,
+    task::processor::{Context, Failure, TaskRequest, Value as _},
+};
 
 use super::{
     ScenarioProcessor, changes::ObjectKey, findings::Findings, new_rules::is_outdated,
     update::ObjectUpdate,
 };
 use crate::{
-    metrics::TIMER_PANICS,
-    runtime::task::processor::{Context, Failure, TaskRequest, Value as _},
-    voting::{
-        agents::changes::{Change, Suppressions},
-        object::{Explanation, Object},
-        scenario::Scenario,
-    },
+    agents::changes::{Change, Suppressions},
+    object::{Explanation, Object},
+    scenario::Scenario,
 };
 
 impl<S: Scenario> ScenarioProcessor<S> {

@@ -6,18 +6,16 @@ use common::{
     process::recent::{MAX_NAME_BYTES, MAX_NAMES},
     schema::Phase,
 };
+use streams::{
+    store::{OBJECT, Store},
+    task::processor::Value as _,
+};
 
 use super::lost_voters::{LostVoters, VoterRules};
 use crate::{
-    runtime::{
-        store::{OBJECT, Store},
-        task::processor::Value as _,
-    },
-    voting::{
-        object::Object,
-        scenario::Scenario,
-        votes::{StoredVote, checks::AgentChecks, first_report::TroubleThreshold},
-    },
+    object::Object,
+    scenario::Scenario,
+    votes::{StoredVote, checks::AgentChecks, first_report::TroubleThreshold},
 };
 
 /// An agent counts as "alone for long" when it has been the only one with trouble for `--freshness`, or for this time

@@ -2,7 +2,7 @@
 
 use common::schema::pattern::ParsedId;
 
-use crate::voting::{
+use crate::{
     agents::changes::{Change, ChangeScope, Suppressions},
     object::{Object, has_exclusions, row::has_sections},
     scenario::Scenario,

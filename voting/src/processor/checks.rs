@@ -2,6 +2,10 @@
 //! is the most serious of them. A check can also count events, and vote for trouble when there are enough.
 
 use common::schema::{Cause, CheckFields, events::EventSummary, urls::hide_queries};
+use streams::task::{
+    objects::Entry,
+    processor::{Reason, Rejected},
+};
 
 use super::{
     ScenarioProcessor,
@@ -10,18 +14,12 @@ use super::{
     update::ObjectUpdate,
 };
 use crate::{
-    runtime::task::{
-        objects::Entry,
-        processor::{Reason, Rejected},
-    },
-    voting::{
-        object::{CheckApplied, CheckRefusal, MAX_AGENT_BYTES, Object, is_routine},
-        scenario::Scenario,
-        votes::{
-            StoredValue,
-            checks::{
-                Check, Event, Events, MAX_CHECKS, SUSPICIOUS_AGE_MS, Validity, Window, finding_id,
-            },
+    object::{CheckApplied, CheckRefusal, MAX_AGENT_BYTES, Object, is_routine},
+    scenario::Scenario,
+    votes::{
+        StoredValue,
+        checks::{
+            Check, Event, Events, MAX_CHECKS, SUSPICIOUS_AGE_MS, Validity, Window, finding_id,
         },
     },
 };

@@ -1,15 +1,13 @@
 //! Handles the time in a report. A report from a fast clock counts from its arrival. Times are in ms since 1970.
 
 use common::{process::time::other_unit, schema::Capability};
+use streams::task::processor::{Context, Failure, Reason, Rejected, TaskRequest};
 
 use super::{ScenarioProcessor, update::ObjectUpdate};
 use crate::{
-    runtime::task::processor::{Context, Failure, Reason, Rejected, TaskRequest},
-    voting::{
-        object::Object,
-        scenario::{Scenario, VoteOf},
-        votes::Opinion,
-    },
+    object::Object,
+    scenario::{Scenario, VoteOf},
+    votes::Opinion,
 };
 
 impl<S: Scenario> ScenarioProcessor<S> {

@@ -4,19 +4,17 @@
 //! overtaken others. These then take effect at the object's time, and may be too late to count.
 
 use common::schema::urls::hide_queries;
+use streams::task::{
+    Original,
+    clock::MAX_GAP_MS,
+    processor::{Context, Failure, Record, TaskRequest},
+};
 
 use super::{ScenarioProcessor, update::ObjectUpdate};
 use crate::{
-    runtime::task::{
-        Original,
-        clock::MAX_GAP_MS,
-        processor::{Context, Failure, Record, TaskRequest},
-    },
-    voting::{
-        object::Object,
-        scenario::{Scenario, VoteOf},
-        votes::Opinion,
-    },
+    object::Object,
+    scenario::{Scenario, VoteOf},
+    votes::Opinion,
 };
 
 impl<S: Scenario> ScenarioProcessor<S> {

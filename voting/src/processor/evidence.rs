@@ -11,7 +11,7 @@ use common::{
 };
 
 use super::{Codecs, ScenarioProcessor};
-use crate::voting::{
+use crate::{
     scenario::{Scenario, VoteOf},
     votes::{Measurement, StoredVote, Votes, first_report::TroubleThreshold},
 };

@@ -4,7 +4,7 @@
 //! alone. The timer then fires too early, finds nothing, and is set again.
 
 use super::{findings::Findings, update::ObjectUpdate};
-use crate::voting::{object::Object, scenario::Scenario};
+use crate::{object::Object, scenario::Scenario};
 
 /// A timer is postponed only if its object has at most this many votes. With more, one more row hardly matters.
 const MAX_VOTES_TO_POSTPONE: usize = 32;

@@ -1,17 +1,16 @@
 //! Removes objects that have been idle for too long (`--forget-after`).
 //!
 //! An idle object has a timer for its removal. Objects that became idle under other settings have none, or one that is too
-//! late. The task finds them by [reading all rows](crate::runtime::task::hooks::TaskProcessor::revisits) once after its start.
+//! late. The task finds them by [reading all rows](streams::task::hooks::TaskProcessor::revisits) once after its start.
+
+use streams::task::processor::{Rejected, Value as _};
 
 use super::ScenarioProcessor;
 use crate::{
-    runtime::task::processor::{Rejected, Value as _},
-    voting::{
-        agents::signatures::refuse,
-        object::{Object, has_incident, is_overridden, verdict_of_row},
-        scenario::{Scenario, VoteOf},
-        votes::{Opinion, expiry},
-    },
+    agents::signatures::refuse,
+    object::{Object, has_incident, is_overridden, verdict_of_row},
+    scenario::{Scenario, VoteOf},
+    votes::{Opinion, expiry},
 };
 
 impl<S: Scenario> Object<S> {

@@ -3,7 +3,7 @@
 use common::schema::{Basis, Capability, Cause, Event, ObjectState, Verdict as _};
 
 use super::{findings::Findings, update::ObjectUpdate};
-use crate::voting::{
+use crate::{
     object::{Object, verdict_index},
     scenario::Scenario,
 };

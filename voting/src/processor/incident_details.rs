@@ -6,7 +6,7 @@ use common::schema::{
 };
 
 use super::update::ObjectUpdate;
-use crate::voting::{
+use crate::{
     object::Object,
     scenario::{Scenario, VoteOf, VoteValue},
     votes::{Measurement, StoredValue, StoredVote, checks::AgentChecks},

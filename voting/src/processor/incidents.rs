@@ -8,15 +8,13 @@ use common::{
         incident::{IncidentInput, MAX_LISTED, shortened},
     },
 };
+use streams::{store::hash_index::to_u32, task::epoch::Destination};
 
 use super::{evidence, findings::Findings, incident_details::add_finding, update::ObjectUpdate};
 use crate::{
-    runtime::{store::hash_index::to_u32, task::epoch::Destination},
-    voting::{
-        object::{Object, VotePosition, verdict_at},
-        scenario::{Scenario, VoteOf},
-        votes::{Decision, Measurement, Opinion, first_report::FirstAlarmReport},
-    },
+    object::{Object, VotePosition, verdict_at},
+    scenario::{Scenario, VoteOf},
+    votes::{Decision, Measurement, Opinion, first_report::FirstAlarmReport},
 };
 
 impl<S: Scenario> ObjectUpdate<'_, S> {

@@ -7,14 +7,12 @@ use common::schema::{
     Capability,
     urls::{has_query, hide_queries},
 };
+use streams::task::processor::{Context, Failure, Reason, Rejected};
 
-use crate::{
-    runtime::task::processor::{Context, Failure, Reason, Rejected},
-    voting::{object::Object, scenario::Scenario},
-};
+use crate::{object::Object, scenario::Scenario};
 
 /// The key of a new object with this id.
-pub(crate) fn key_of<S: Scenario>(object_id: &str) -> Cow<'_, str> {
+pub fn key_of<S: Scenario>(object_id: &str) -> Cow<'_, str> {
     match hide_queries(object_id) {
         Cow::Borrowed(id) => S::canonical(id),
         Cow::Owned(id) => S::canonical(&id).into_owned().into(),

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use common::schema::{incident::shortened, urls::hide_queries};
 use serde::{Deserialize, Serialize};
 
-use crate::voting::{agents::mutes::Mutes, object::Object, scenario::Scenario, votes::StoredVote};
+use crate::{agents::mutes::Mutes, object::Object, scenario::Scenario, votes::StoredVote};
 
 /// An object is listed for this time after its loss or its last transition, so that retired ones disappear; in ms.
 const LISTED_FOR_MS: i64 = 24 * 3_600_000;

@@ -6,6 +6,13 @@ use common::{
     avro::{AvroError, Decoder, Encoder, registry::Registry},
     schema::{self, CheckCodec, IncidentEvent, MutesInForce, ObjectState, incident::CALM_FOR_MS},
 };
+use streams::task::{
+    epoch::Outputs,
+    hooks::{KeyOutputs, ProcessorRow, ProducerTime, TaskDuties, TaskProcessor},
+    processor::{Context, Event, Failure, Reason, Rejected, Value as _},
+    published::{Difference, Fingerprints},
+    rules_id::RulesId,
+};
 
 use super::{
     agents::{
@@ -16,16 +23,7 @@ use super::{
     processor::late::LateReports,
     scenario::{Scenario, checked_opinion, judge::Judge},
 };
-use crate::{
-    runtime::task::{
-        epoch::Outputs,
-        hooks::{KeyOutputs, ProcessorRow, ProducerTime, TaskDuties, TaskProcessor},
-        processor::{Context, Event, Failure, Reason, Rejected, Value as _},
-        published::{Difference, Fingerprints},
-        rules_id::RulesId,
-    },
-    voting::votes::first_report::TroubleThreshold,
-};
+use crate::votes::first_report::TroubleThreshold;
 
 mod catch_up;
 pub mod census;
@@ -41,7 +39,7 @@ mod forgetting;
 mod hold;
 mod incident_details;
 mod incidents;
-pub(crate) mod keys;
+pub mod keys;
 pub mod late;
 pub mod lost_voters;
 mod mutes;
@@ -65,9 +63,9 @@ const MAX_VALIDITY_MS: i64 = 7 * 86_400_000;
 #[derive(Debug)]
 pub struct Codecs<S: Scenario> {
     pub(crate) report: Decoder<S::Report>,
-    pub(crate) checks: CheckCodec,
+    pub checks: CheckCodec,
     commands: commands::CommandDecoders,
-    pub(crate) state: Encoder<ObjectState>,
+    pub state: Encoder<ObjectState>,
     /// `None` if the application has no archive of incidents.
     pub(crate) events: Option<Encoder<IncidentEvent>>,
     /// `None` if mutes are not archived.
@@ -143,7 +141,7 @@ impl<S: Scenario> Codecs<S> {
     }
 
     /// Reads a report without copying its texts. `converted` is a buffer that the result may borrow.
-    pub(crate) fn read<'r>(
+    pub fn read<'r>(
         &self,
         writer: &common::avro::Schema,
         datum: &'r [u8],
@@ -220,15 +218,15 @@ impl<S: Scenario> Codecs<S> {
 
 /// Processes the objects of one task.
 pub struct ScenarioProcessor<S: Scenario> {
-    pub(crate) scenario: Arc<S>,
-    pub(crate) codecs: Arc<Codecs<S>>,
+    pub scenario: Arc<S>,
+    pub codecs: Arc<Codecs<S>>,
     pub(crate) max_skew_ms: i64,
     /// A report counts for at most this time, in ms.
     pub(crate) max_validity_ms: i64,
     /// An idle object is removed after this time, in ms.
     pub(crate) forget_after_ms: Option<i64>,
     rules: RulesId,
-    pub(crate) threshold: TroubleThreshold,
+    pub threshold: TroubleThreshold,
     /// From `--weight`, by agent.
     weights: BTreeMap<String, u32>,
     /// See [`TaskProcessor::set_new_rules`].
@@ -246,7 +244,7 @@ pub struct ScenarioProcessor<S: Scenario> {
     pub(crate) keys: Option<Arc<Keyring>>,
     /// Can a report be too old for its object, although it is its agent's newest? That needs `keys` or held verdicts. One flag
     /// for both saves each report a test.
-    pub(crate) checks_report_age: bool,
+    pub checks_report_age: bool,
     /// Without `keys`, these say whether commands need signatures.
     command_keys: Arc<Keyring>,
     /// Set by a replay for a record that the service has refused.
@@ -386,7 +384,7 @@ impl<S: Scenario> TaskProcessor for ScenarioProcessor<S> {
         let mut record = match event {
             Event::Timer { key, due_ms } => return self.catch_up(key, Some(due_ms), context),
             Event::Record(record) => record,
-            Event::Raw(_) => unreachable!("a scenario does not ask for raw records"),
+            _ => unreachable!("a scenario does not ask for raw records"),
         };
         if let Some(original) = context.original {
             self.date_copy(&record, original, context)?;

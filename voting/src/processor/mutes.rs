@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use common::schema::{ActionKind, Cause, IncidentAction};
 
 use super::{findings::Findings, update::ObjectUpdate};
-use crate::voting::{object::Object, scenario::Scenario};
+use crate::{object::Object, scenario::Scenario};
 
 impl<S: Scenario> ObjectUpdate<'_, S> {
     /// Call this after a report was stored. Returns `true` if the votes of its agent do not count. The object then

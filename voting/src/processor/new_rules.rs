@@ -6,7 +6,7 @@
 use common::{process::panics, schema::Basis};
 
 use super::ScenarioProcessor;
-use crate::voting::{
+use crate::{
     object::{CurrentState, Object, verdict_index},
     scenario::{Scenario, judge::Judge},
 };

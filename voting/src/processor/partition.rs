@@ -1,30 +1,28 @@
 //! The state of a processor that belongs to no single object: the mutes, the silences for patterns, and the guard against copied
 //! records.
 //!
-//! Changes of the mutes or silences wait in [a queue](crate::voting::agents::changes).
+//! Changes of the mutes or silences wait in [a queue](crate::agents::changes).
 
 use common::{
     avro::Encoder,
     schema::{MutesInForce, RULES_KEY, SetPatternSilence},
 };
+use streams::task::{
+    epoch::{Destination, Outputs},
+    hooks::ProcessorRow,
+    processor::{Context, Reason, Rejected, TaskRequest, Value as _},
+};
 
 use super::changes::ObjectKey;
 use crate::{
-    runtime::task::{
-        epoch::{Destination, Outputs},
-        hooks::ProcessorRow,
-        processor::{Context, Reason, Rejected, TaskRequest, Value as _},
+    agents::{
+        ChangeProgress, PartitionRow,
+        changes::{Change, ChangeId, ChangeScope, Suppressions},
+        mutes::Mutes,
+        signatures::ReplayGuard,
     },
-    voting::{
-        agents::{
-            ChangeProgress, PartitionRow,
-            changes::{Change, ChangeId, ChangeScope, Suppressions},
-            mutes::Mutes,
-            signatures::ReplayGuard,
-        },
-        object::Object,
-        scenario::Scenario,
-    },
+    object::Object,
+    scenario::Scenario,
 };
 
 /// Mutes are archived again after this time, in ms, so that the retention of the incidents topic never removes them.

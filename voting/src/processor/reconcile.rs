@@ -9,17 +9,15 @@ use common::{
     avro::{Schema, wire},
     schema::{Cause, Event, ObjectState, STATE, Verdict as _, legacy::stored_forms},
 };
+use streams::task::{
+    hooks::KeyOutputs,
+    processor::{Context, Failure},
+};
 
 use super::{ScenarioProcessor, findings::Findings, update::ObjectUpdate, view};
 use crate::{
-    runtime::task::{
-        hooks::KeyOutputs,
-        processor::{Context, Failure},
-    },
-    voting::{
-        object::{CurrentState, Object, OverrideRow, history::TransitionHistory, verdict_index},
-        scenario::Scenario,
-    },
+    object::{CurrentState, Object, OverrideRow, history::TransitionHistory, verdict_index},
+    scenario::Scenario,
 };
 
 static STORED_FORMS: LazyLock<Vec<Schema>> =

@@ -4,22 +4,20 @@ use common::{
     avro::wire,
     schema::{Basis, Capability, ObjectState, Severity, Verdict as _},
 };
+use streams::task::{
+    hooks::KeyOutputs,
+    processor::{Context, Failure},
+    published::Difference,
+};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{ScenarioProcessor, reconcile, update::ObjectUpdate, view};
 use crate::{
-    runtime::task::{
-        hooks::KeyOutputs,
-        processor::{Context, Failure},
-        published::Difference,
+    object::{
+        CurrentState, Object, history::TransitionHistory, row::current_of_row, verdict_index,
     },
-    voting::{
-        object::{
-            CurrentState, Object, history::TransitionHistory, row::current_of_row, verdict_index,
-        },
-        scenario::{Scenario, VoteOf},
-        votes::{Opinion, StoredValue},
-    },
+    scenario::{Scenario, VoteOf},
+    votes::{Opinion, StoredValue},
 };
 
 fn fingerprint(verdict: &[u8], since_ms: i64, version: i64) -> u64 {
@@ -68,7 +66,7 @@ pub(super) fn of_state(value: &[u8]) -> Option<u64> {
     Some(fingerprint(verdict, since_ms, version))
 }
 
-/// See [`TaskProcessor::repair`](crate::runtime::task::hooks::TaskProcessor::repair).
+/// See [`TaskProcessor::repair`](streams::task::hooks::TaskProcessor::repair).
 pub(super) fn repair<S: Scenario>(
     processor: &ScenarioProcessor<S>,
     difference: &Difference,
@@ -115,7 +113,7 @@ pub(super) fn repair<S: Scenario>(
 
 /// Makes `state` the state of an object from a backup. The object keeps its own silences, so the caller must publish the
 /// result if they differ.
-pub(in crate::voting) fn adopt_state<S: Scenario>(object: &mut Object<S>, state: &ObjectState) {
+pub(crate) fn adopt_state<S: Scenario>(object: &mut Object<S>, state: &ObjectState) {
     adopt_votes(object, state, true);
     reconcile::adopt_notes(object, state, state.since_ms);
     let next = reconcile::current_of::<S>(state);

@@ -11,7 +11,7 @@ use common::{
 };
 
 use super::{Codecs, evidence::USUAL_REPORT_BYTES, update::ObjectUpdate};
-use crate::voting::{
+use crate::{
     object::{Explanation, Object},
     scenario::{Scenario, VoteOf},
     votes::{StoredVote, first_report::TroubleThreshold},

@@ -1,6 +1,7 @@
 //! Processes the reports of agents: decodes a report, finds its place in the object, and stores it as the agent's vote.
 
 use common::schema::{Capability, Cause, CheckFields, urls::hide_queries};
+use streams::task::processor::{Context, Failure, Reason, Record, Rejected};
 
 use super::{
     ScenarioProcessor, check_time, evidence,
@@ -10,16 +11,13 @@ use super::{
     update::ObjectUpdate,
 };
 use crate::{
-    runtime::task::processor::{Context, Failure, Reason, Record, Rejected},
-    voting::{
-        agents::signatures::{count_signature_failure, refuse},
-        object::{
-            Object, VoteOutcome, VotePosition,
-            early::{Novelty, SignedReport},
-        },
-        scenario::{Scenario, VoteOf, VoteValue as _, checked_opinion},
-        votes::{MAX_VOTES_BYTES, Opinion, StoredValue, VotePace},
+    agents::signatures::{count_signature_failure, refuse},
+    object::{
+        Object, VoteOutcome, VotePosition,
+        early::{Novelty, SignedReport},
     },
+    scenario::{Scenario, VoteOf, VoteValue as _, checked_opinion},
+    votes::{MAX_VOTES_BYTES, Opinion, StoredValue, VotePace},
 };
 
 /// A report in its three forms.

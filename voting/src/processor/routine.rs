@@ -4,17 +4,15 @@
 use common::schema::{Cause, ObjectState, Verdict as _, VoteValue as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use streams::task::processor::Value as _;
 
 use super::{
     Codecs,
     view::{name, to_state, vote_label},
 };
 use crate::{
-    runtime::task::processor::Value as _,
-    voting::{
-        object::{Object, verdict_at, verdict_of_row},
-        scenario::{Scenario, VoteOf, judge::Judge},
-    },
+    object::{Object, verdict_at, verdict_of_row},
+    scenario::{Scenario, VoteOf, judge::Judge},
 };
 
 /// Maximum number of expiries that are tried to find the end of a verdict.

@@ -1,4 +1,4 @@
-//! Lets an object follow the [silences for patterns](crate::voting::silences).
+//! Lets an object follow the [silences for patterns](crate::silences).
 //!
 //! Each matching object stores its schedule, and has a timer for the next change in it. So a planned silence begins and ends
 //! like any other timed event, and reports about known objects are not compared with the patterns.
@@ -6,7 +6,7 @@
 use common::schema::{Action, ActionKind, Cause, IncidentAction, Silence};
 
 use super::{findings::Findings, incident_details::silence_action, update::ObjectUpdate};
-use crate::voting::{
+use crate::{
     agents::changes::Change,
     object::{Object, history::HistoryCommand},
     scenario::Scenario,

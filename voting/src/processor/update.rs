@@ -4,6 +4,9 @@
 //! `incidents.rs`, and returns its [`Findings`].
 
 use common::schema::{Capability, Cause, IncidentAction, number::split_rate};
+use streams::task::{
+    Original, clock::LogClock, epoch::Outputs, objects::Objects, processor::Context, timers::Timers,
+};
 
 use super::{
     ScenarioProcessor, evidence,
@@ -12,15 +15,9 @@ use super::{
     view::{self, FreshVotes},
 };
 use crate::{
-    runtime::task::{
-        Original, clock::LogClock, epoch::Outputs, objects::Objects, processor::Context,
-        timers::Timers,
-    },
-    voting::{
-        agents::changes::{Change, Suppressions},
-        object::{Explanation, Object, history::HistoryCommand},
-        scenario::{Measurement, Scenario},
-    },
+    agents::changes::{Change, Suppressions},
+    object::{Explanation, Object, history::HistoryCommand},
+    scenario::{Measurement, Scenario},
 };
 
 /// One change of one object, with what its steps need from the task.

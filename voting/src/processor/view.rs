@@ -11,25 +11,23 @@ use common::{
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use streams::{
+    store::{IdDigest, Store, StoreError},
+    task::processor::Value as _,
+};
 
 use super::{
     Codecs,
     evidence::{self, KindTally},
 };
 use crate::{
-    runtime::{
-        store::{IdDigest, Store, StoreError},
-        task::processor::Value as _,
+    object::{
+        CurrentState, Explanation, Object, OverrideRow, StoredObject, VoteOutcome, class_of_row,
+        has_incident, history::TransitionHistory, is_overridden, split_class, verdict_at,
+        verdict_index, verdict_of_row,
     },
-    voting::{
-        object::{
-            CurrentState, Explanation, Object, OverrideRow, StoredObject, VoteOutcome,
-            class_of_row, has_incident, history::TransitionHistory, is_overridden, split_class,
-            verdict_at, verdict_index, verdict_of_row,
-        },
-        scenario::{Scenario, VoteOf, VoteValue, judge::Judge},
-        votes::{Measurement, Opinion, StoredValue, first_report::TroubleThreshold},
-    },
+    scenario::{Scenario, VoteOf, VoteValue, judge::Judge},
+    votes::{Measurement, Opinion, StoredValue, first_report::TroubleThreshold},
 };
 
 /// Makes two functions from one list of fields. `to_state` returns an [`ObjectState`]. `put_state` appends the same state as a

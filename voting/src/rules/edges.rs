@@ -6,7 +6,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use common::schema::Verdict;
 
 use super::majority::{Count, KOfN, Rules};
-use crate::voting::votes::Decision;
+use crate::votes::Decision;
 
 const COUNT_TOGETHER: &str = "count_together";
 const QUORUM: &str = "quorum";
@@ -20,7 +20,7 @@ pub struct EdgeRules {
     /// Events count together, one vote of any kind raises the alarm, and the quorum is 0.
     pub count_together: bool,
     /// Has the user set `--quorum`, even to its usual value?
-    pub(crate) has_quorum: bool,
+    pub has_quorum: bool,
 }
 
 impl Args for EdgeRules {
@@ -127,7 +127,7 @@ impl EdgeRules {
         !is_vote_asked && !self.count_together
     }
 
-    /// See [`Scenario::meaning`](crate::voting::scenario::Scenario::meaning).
+    /// See [`Scenario::meaning`](crate::scenario::Scenario::meaning).
     #[must_use]
     pub fn meaning(&self) -> String {
         let counting = if self.count_together {

@@ -2,7 +2,7 @@
 
 use common::schema::number::without_noise_beside;
 
-use crate::voting::votes::AnyTally;
+use crate::votes::AnyTally;
 
 /// The tally of a scenario whose agents report numbers. Its votes have the type `f64`.
 ///

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ops::Deref};
 use common::schema::{Severity, Verdict};
 
 use super::majority::{Count, Rules};
-use crate::voting::votes::Decision;
+use crate::votes::Decision;
 
 /// The [`Rules`] of a majority vote, and the flag `--votes-for`.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -36,7 +36,7 @@ impl Deref for KOfN {
 }
 
 impl KOfN {
-    /// See [`Scenario::meaning`](crate::voting::scenario::Scenario::meaning).
+    /// See [`Scenario::meaning`](crate::scenario::Scenario::meaning).
     #[must_use]
     pub fn meaning(&self) -> String {
         let Self {
@@ -176,9 +176,9 @@ fn support<V: Verdict>(count: &Count<V>, alarm: V) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::voting::votes::Tally as _;
+    use crate::votes::Tally as _;
 
-    crate::verdicts! {
+    engine::verdicts! {
         enum Site { Up = "UP" Normal, Slow = "SLOW" Warning, Down = "DOWN" Critical }
     }
 

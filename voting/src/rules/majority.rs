@@ -23,7 +23,7 @@ use smallvec::SmallVec;
 pub use super::{edges::EdgeRules, k_of_n::KOfN};
 use common::schema::{Verdict, VoteValue as _};
 
-use crate::voting::votes::{AnyTally, Decision, Opinion, Tally};
+use crate::votes::{AnyTally, Decision, Opinion, Tally};
 
 /// The rules of a majority vote.
 #[derive(Debug, Clone, clap::Args)]

@@ -3,7 +3,7 @@
 use common::schema::number::without_noise;
 
 use super::{Histogram, Scenario, VoteOf, judge::Judge};
-use crate::voting::votes::{
+use crate::votes::{
     StoredVote, Votes,
     checks::{AgentChecks, Checks},
     first_report::TroubleThreshold,

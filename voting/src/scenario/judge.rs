@@ -5,7 +5,7 @@ use std::ops::Deref;
 use common::avro::{Decoder, registry::Registry, wire};
 
 use super::{Scenario, checked_opinion};
-use crate::voting::votes::{StoredValue, StoredVote};
+use crate::votes::{StoredValue, StoredVote};
 
 /// What decides about an object. It can be used like the scenario itself.
 pub(crate) struct Judge<'a, S: Scenario> {

@@ -399,7 +399,7 @@ pub trait Scenario: Sized + Send + Sync + 'static {
 
 /// The vote in a report, if the scenario accepts the report and its object.
 #[inline(always)]
-pub(crate) fn checked_opinion<'r, S: Scenario>(
+pub fn checked_opinion<'r, S: Scenario>(
     scenario: &S,
     report: &'r S::Read<'_>,
 ) -> Result<Opinion<'r, VoteOf<S>>, String> {

@@ -10,7 +10,7 @@ use super::{
         ExportedOverride, ExportedRecord, ExportedState, ExportedTransition, ExportedVote,
     },
 };
-use crate::voting::{
+use crate::{
     object::{
         grace::GracePeriod,
         history::TransitionHistory,

@@ -8,6 +8,7 @@ use common::{
     kafka::LARGEST_RECORD_BYTES,
     schema::{ObjectState, UNDETERMINED},
 };
+use streams::{store::hash_index::to_u32, task::processor::Value as _};
 
 use super::{
     Vocabulary,
@@ -16,23 +17,20 @@ use super::{
     },
 };
 use crate::{
-    runtime::{store::hash_index::to_u32, task::processor::Value as _},
-    voting::{
-        object::{
-            CurrentState, Object, OverrideRow,
-            copies::CopiedVotes,
-            grace::{AwaitedVote, GracePeriod},
-            history::{HistoryEntry, TransitionHistory},
-            hold::AlarmHold,
-        },
-        processor::repair::adopt_state,
-        scenario::{Scenario, VoteOf, checked_opinion},
-        silences::PatternSilences,
-        votes::{
-            Opinion, StoredValue,
-            checks::{AgentChecks, Check},
-            first_report::{FirstAlarmReport, TroubleThreshold},
-        },
+    object::{
+        CurrentState, Object, OverrideRow,
+        copies::CopiedVotes,
+        grace::{AwaitedVote, GracePeriod},
+        history::{HistoryEntry, TransitionHistory},
+        hold::AlarmHold,
+    },
+    processor::repair::adopt_state,
+    scenario::{Scenario, VoteOf, checked_opinion},
+    silences::PatternSilences,
+    votes::{
+        Opinion, StoredValue,
+        checks::{AgentChecks, Check},
+        first_report::{FirstAlarmReport, TroubleThreshold},
     },
 };
 

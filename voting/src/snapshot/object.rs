@@ -10,7 +10,7 @@ use common::{
 use serde::{Deserialize, Serialize};
 
 use super::Vocabulary;
-use crate::voting::{
+use crate::{
     object::{
         copies::CopyWays, early::EarlyReports, events::EventAlarm, exclusions::Exclusions,
         history::HistoryCommand, hold::AlarmRelease,

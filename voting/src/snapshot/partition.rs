@@ -6,27 +6,25 @@ use anyhow::{Context as _, Error, Result, ensure};
 use common::kafka::topics::topic_id_text;
 use common::{kafka::bookmark::Bookmark, schema::MutesInForce};
 use serde::{Deserialize, Serialize};
+use streams::{
+    store::{
+        SOURCE,
+        digest::Digest,
+        keys::{CLOCK, PROCESSOR, added_source_key, bookmark_key},
+        origin::Origin,
+        rows::Row,
+    },
+    task::{
+        clock::LogClock,
+        clock_row::{ClockRow, Discontinuity, processor_digest},
+        positions::{BookmarkRow, CommandTimes},
+        replay::ReplayEnd,
+    },
+};
 
 use crate::{
-    runtime::{
-        store::{
-            SOURCE,
-            digest::Digest,
-            keys::{CLOCK, PROCESSOR, added_source_key, bookmark_key},
-            origin::Origin,
-            rows::Row,
-        },
-        task::{
-            clock::LogClock,
-            clock_row::{ClockRow, Discontinuity, processor_digest},
-            positions::{BookmarkRow, CommandTimes},
-            replay::ReplayEnd,
-        },
-    },
-    voting::{
-        agents::{ChangeProgress, PartitionRow, changes::Suppressions, signatures::ReplayGuard},
-        silences::PatternSilences,
-    },
+    agents::{ChangeProgress, PartitionRow, changes::Suppressions, signatures::ReplayGuard},
+    silences::PatternSilences,
 };
 
 /// A partition in an export file.

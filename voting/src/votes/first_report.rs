@@ -2,8 +2,7 @@
 //! reached, the first report of trouble may have been replaced.
 
 use common::schema::VoteValue;
-
-use crate::runtime::store::hash_index::to_u32;
+use streams::store::hash_index::to_u32;
 
 /// The report with which the trouble began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,11 +26,11 @@ pub(crate) struct AlarmVotes {
 /// See [`Scenario::trouble_from`](crate::scenario::Scenario::trouble_from). NaN stands for `None`, which would make each object
 /// larger.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct TroubleThreshold(f64);
+pub struct TroubleThreshold(f64);
 
 impl TroubleThreshold {
     #[inline(always)]
-    pub(crate) fn new(from: Option<f64>) -> Self {
+    pub fn new(from: Option<f64>) -> Self {
         Self(from.unwrap_or(f64::NAN))
     }
 

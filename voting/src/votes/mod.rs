@@ -9,11 +9,10 @@ use std::cmp::Ordering;
 
 use common::kafka::LARGEST_RECORD_BYTES;
 use packed::{COUNTED, MAX_HEAD_BYTES, VoteHead};
-
-use crate::runtime::store::hash_index::to_u32;
+use streams::store::hash_index::to_u32;
 
 pub(crate) mod checks;
-pub(crate) mod first_report;
+pub mod first_report;
 mod opinion;
 mod pace;
 pub(crate) mod packed;
@@ -130,7 +129,7 @@ const SPARE_FROM_VOTES: usize = 4;
 
 /// The latest report of each agent, by agent id.
 #[derive(Debug, Default)]
-pub(crate) struct Votes {
+pub struct Votes {
     /// The index with spare entries, followed by the stored form: common prefix and votes.
     bytes: Vec<u8>,
     len: u32,
@@ -276,7 +275,7 @@ impl Votes {
     }
 
     /// Loads the middle of the index into the CPU cache, because a search for an agent begins there (see
-    /// [`Value::glance`](crate::runtime::task::processor::Value::glance)).
+    /// [`Value::glance`](streams::task::processor::Value::glance)).
     pub(crate) fn glance(&self) -> usize {
         /// Size of a cache line, in bytes.
         const LINE: usize = 64;

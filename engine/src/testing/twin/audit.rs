@@ -13,26 +13,24 @@ use common::{
     schema::{DeadLetter, IncidentEvent, ObjectState},
 };
 use itertools::Itertools as _;
+use streams::{
+    store::keys::CLOCK,
+    task::{Original, Schemas, clock_row::ClockRow, processor::Reason},
+};
+use voting::{
+    audit::{
+        changelog::{ChangelogReplay, NotChecked, ReplayInput, ReplayedPartition},
+        comparison::{ComparisonScope, Finding, Publication, PublishedRecords},
+    },
+    processor::ScenarioProcessor,
+    scenario::Scenario,
+};
 
 use super::{
     NEW_RULES, Twins,
     run::{CHANGELOG, DEAD_LETTERS, INCIDENTS, STATES},
 };
-use crate::{
-    runtime::{
-        store::keys::CLOCK,
-        task::{Original, Schemas, clock_row::ClockRow, processor::Reason},
-    },
-    testing::Random,
-    voting::{
-        audit::{
-            changelog::{ChangelogReplay, NotChecked, ReplayInput, ReplayedPartition},
-            comparison::{ComparisonScope, Finding, Publication, PublishedRecords},
-        },
-        processor::ScenarioProcessor,
-        scenario::Scenario,
-    },
-};
+use crate::testing::Random;
 
 struct TwinReports<'t, S: Scenario> {
     twins: &'t Twins<S>,

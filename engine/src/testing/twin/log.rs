@@ -9,14 +9,12 @@ use common::{
         events::{EventDetails, EventSummary},
     },
 };
+use streams::task::{Original, clock::Tick, source_position::SourcePosition};
+use voting::scenario::Scenario;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Observation, Twins};
-use crate::{
-    runtime::task::{Original, clock::Tick, source_position::SourcePosition},
-    testing::{REPORT, Random},
-    voting::scenario::Scenario,
-};
+use crate::testing::{REPORT, Random};
 
 const RECORDS: i64 = 200;
 /// With probers, each period of this many records begins with enough probes to make two votes steady.

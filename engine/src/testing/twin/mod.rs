@@ -6,10 +6,11 @@
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
-use super::{Random, TestDriver};
-use crate::voting::{
+use voting::{
     processor::ScenarioProcessor, scenario::Scenario, votes::first_report::TroubleThreshold,
 };
+
+use super::{Random, TestDriver};
 
 mod audit;
 mod log;

@@ -3,26 +3,24 @@
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use common::kafka::record::TopicRecord;
-
-use super::{NEW_RULES, Twins, log::original};
-use crate::{
-    runtime::{
-        kafka::headers::Headers,
-        store::{OBJECT, Store, StoreResources, memory::MemoryPool},
-        task::{
-            Task, TaskSettings,
-            epoch::{Destination, TaskEpoch},
-            intake::TaskRecord,
-            processor::Value as _,
-            timers,
-        },
-    },
-    testing::{Random, processor::KnownSchemas},
-    voting::{
-        agents::changes::ChangeId, audit::changelog::source_record, object::Object,
-        processor::ScenarioProcessor, scenario::Scenario,
+use streams::{
+    kafka::headers::Headers,
+    store::{OBJECT, Store, StoreResources, memory::MemoryPool},
+    task::{
+        Task, TaskSettings,
+        epoch::{Destination, TaskEpoch},
+        intake::TaskRecord,
+        processor::Value as _,
+        timers,
     },
 };
+use voting::{
+    agents::changes::ChangeId, audit::changelog::source_record, object::Object,
+    processor::ScenarioProcessor, scenario::Scenario,
+};
+
+use super::{NEW_RULES, Twins, log::original};
+use crate::testing::{Random, processor::KnownSchemas};
 
 pub(super) const CHANGELOG: &str = "changelog";
 pub(super) const STATES: &str = "states";

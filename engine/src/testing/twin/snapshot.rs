@@ -2,21 +2,19 @@
 
 use anyhow::{Error, Result, ensure};
 use common::{avro::registry::Registry, kafka::record::TopicRecord};
+use streams::{
+    store::keys::{NAMED, is_object},
+    task::processor::Value as _,
+};
+use voting::{
+    agents::changes::ChangeId,
+    object::{Object, StoredObject},
+    scenario::Scenario,
+    snapshot::{ExportedObject, ObjectImporter, Vocabulary, export_object},
+    votes::Votes,
+};
 
 use super::run::CHANGELOG;
-use crate::{
-    runtime::{
-        store::keys::{NAMED, is_object},
-        task::processor::Value as _,
-    },
-    voting::{
-        agents::changes::ChangeId,
-        object::{Object, StoredObject},
-        scenario::Scenario,
-        snapshot::{ExportedObject, ObjectImporter, Vocabulary, export_object},
-        votes::Votes,
-    },
-};
 
 /// Takes each object's row among the `records` through its line of JSON.
 pub(super) fn check<S: Scenario>(

@@ -1,13 +1,11 @@
 //! A copied or forwarded report takes effect at the time of its original.
 
 use common::schema::{CheckFields, Incident};
+use streams::task::{Original, clock::Tick, intake::SourceRecord};
+use voting::audit::replay::Replay;
 
 use super::*;
-use crate::{
-    runtime::task::{Original, clock::Tick, intake::SourceRecord},
-    testing::{REPORT, Random, processor::KnownSchemas},
-    voting::audit::replay::Replay,
-};
+use crate::testing::{REPORT, Random, processor::KnownSchemas};
 
 const SECOND: i64 = 1_000;
 const STOP: i64 = T0 + 3 * FRESHNESS_MS;

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use crate::{
-    runtime::task::processor::Value as _,
-    scenario::{Scenario as _, majority},
-    testing::{Random, TestDriver, twin::Twins},
-    voting::object::StoredCheck,
-};
 use common::schema::{
     CheckFields, ObjectState, Phase, SiteAttackReport, SiteAttackVerdict, WithdrawVote,
 };
+use streams::task::processor::Value as _;
+use voting::object::StoredCheck;
 
 use super::Sites;
+use crate::{
+    scenario::{Scenario as _, majority},
+    testing::{Random, TestDriver, twin::Twins},
+};
 
 const SITE: &str = "shop.example.com";
 const T0: i64 = 1_700_000_000_000;
@@ -221,10 +221,9 @@ fn events_are_stored_in_a_section() {
 }
 
 fn together() -> majority::EdgeRules {
-    majority::EdgeRules {
-        count_together: true,
-        ..Default::default()
-    }
+    let mut rules = majority::EdgeRules::default();
+    rules.count_together = true;
+    rules
 }
 
 #[test]
@@ -271,10 +270,8 @@ fn twins_agree_if_events_need_no_vote() {
 /// That is what an upgrade does to a service without flags.
 #[test]
 fn twins_agree_if_events_stop_needing_a_vote() {
-    let edges_that_vote = majority::EdgeRules {
-        has_quorum: true,
-        ..Default::default()
-    };
+    let mut edges_that_vote = majority::EdgeRules::default();
+    edges_that_vote.has_quorum = true;
     twins_with(edges_that_vote)
         .with_new_rules(Sites::new(majority::EdgeRules::default()))
         .assert_equal();

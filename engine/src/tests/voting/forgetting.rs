@@ -1,7 +1,7 @@
 //! Expired votes and idle objects do not pile up.
 
-use crate::runtime::task::processor::Value as _;
 use common::schema::{CheckFields, SetSilence};
+use streams::task::processor::Value as _;
 
 use super::*;
 

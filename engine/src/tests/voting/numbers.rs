@@ -10,12 +10,12 @@ use common::schema::{
     SiteAttackVerdict::{self, Clear, UnderAttack},
     UnmuteAgent,
 };
+use voting::processor::view::agents_for_alarm;
 
 use super::{SITE, Sites, T0, mutes::mute};
 use crate::{
     scenario::{Case, Decision, Fields, Histogram, Measurement, Opinion, Scenario, majority},
     testing::{Random, TestDriver, twin::Twins},
-    voting::processor::view::agents_for_alarm,
 };
 
 const FRESHNESS_MS: i64 = 60_000;

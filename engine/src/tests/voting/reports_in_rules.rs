@@ -6,17 +6,17 @@ use common::schema::{
     CheckFields, ObjectState, SetState, SiteAttackReport,
     SiteAttackVerdict::{self, Clear, UnderAttack},
 };
+use streams::task::processor::Value as _;
+use voting::{
+    agents::activity::AgentActivity,
+    object::Object,
+    processor::{Codecs, view},
+};
 
 use super::{FRESHNESS_MS, SITE, Sites, T0};
 use crate::{
-    runtime::task::processor::Value as _,
     scenario::{Case, Decision, Fields, Opinion, Scenario, majority},
     testing::{TestDriver, twin::Twins},
-    voting::{
-        agents::activity::AgentActivity,
-        object::Object,
-        processor::{Codecs, view},
-    },
 };
 
 /// A site is under attack if agents report two kinds of attack.

@@ -1,21 +1,19 @@
 //! The rows of objects: what users have stored can be read by every later release.
 
-use crate::{
-    runtime::{
-        store::{OBJECT, row_key},
-        task::{processor::Value as _, timers},
-    },
-    scenario::Opinion,
-    voting::{
-        object::{CurrentState, Object, OverrideRow, StoredObject, VoteOutcome},
-        processor::view,
-    },
-};
 use common::schema::{
     Acknowledgement, CheckFields, Evidence, ObjectState, SetAcknowledgement, Silence,
 };
+use streams::{
+    store::{OBJECT, row_key},
+    task::{processor::Value as _, timers},
+};
+use voting::{
+    object::{CurrentState, Object, OverrideRow, StoredObject, VoteOutcome},
+    processor::view,
+};
 
 use super::*;
+use crate::scenario::Opinion;
 
 /// A row that the first release has written: two agents have reported an attack.
 const ATTACKED: &[u8] =

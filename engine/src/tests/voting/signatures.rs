@@ -2,19 +2,17 @@
 
 use std::{fmt::Debug, sync::Arc};
 
-use crate::{
-    testing::Random,
-    voting::agents::signatures::{Keyring, SigningKeys},
-};
 use common::{
     kafka::signature::SigningKey,
     schema::{ClearOverride, Command, DeleteObject, SITE_ATTACK_REPORT, SetSilence},
 };
+use voting::agents::signatures::{Keyring, SigningKeys};
 
 use super::{
     mutes::{mute, unmute, withdraw},
     *,
 };
+use crate::testing::Random;
 
 const HONEST: [&str; 3] = ["a", "b", "c"];
 const REPORT: u32 = 1;

@@ -3,16 +3,13 @@
 use std::time::Duration;
 
 use common::schema::{CheckFields, ObjectState, Phase, WithdrawVote};
+use voting::processor::{
+    census::Census,
+    lost_voters::{LostVoters, VoterRules},
+};
 
 use super::*;
-use crate::{
-    scenario::Scenario as _,
-    testing::twin::Twins,
-    voting::processor::{
-        census::Census,
-        lost_voters::{LostVoters, VoterRules},
-    },
-};
+use crate::{scenario::Scenario as _, testing::twin::Twins};
 
 const SECOND: i64 = 1_000;
 const MINUTE: i64 = 60 * SECOND;

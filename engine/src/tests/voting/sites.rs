@@ -12,11 +12,10 @@ pub(crate) struct Sites(majority::EdgeRules);
 
 impl Sites {
     pub(crate) fn majority(rules: majority::Rules) -> Self {
-        Self(majority::EdgeRules {
-            vote: rules.into(),
-            count_together: false,
-            has_quorum: true,
-        })
+        let mut edges = majority::EdgeRules::default();
+        edges.vote = rules.into();
+        edges.has_quorum = true;
+        Self(edges)
     }
 }
 

@@ -1,10 +1,8 @@
 //! The fields of a rule file's reports are in the state.
 
-use engine::{
-    schema::{Fields, ObjectState},
-    voting::processor::{Codecs, view},
-};
+use engine::schema::{Fields, ObjectState};
 use serde_json::{Value, json};
+use voting::processor::{Codecs, view};
 
 use super::hosts::{HOST, HOUR_MS, Host, RULES, scenario};
 use crate::File;

@@ -1,12 +1,12 @@
 //! An alarm with `hold` stays until an operator releases it.
 
 use engine::{
-    runtime::store::{OBJECT, row_key},
     scenario::Scenario as _,
     schema::{Capability, CheckFields, Event, MuteAgent, Phase, UnmuteAgent},
     testing::twin::Twins,
 };
 use serde_json::json;
+use streams::store::{OBJECT, row_key};
 
 use super::hosts::{HOST, HOUR_MS, Host, MINUTE_MS, RULES, report, scenario};
 use crate::{File, FromFile};

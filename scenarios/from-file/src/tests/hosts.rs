@@ -1,12 +1,12 @@
 //! The set-up for tests of a rule file whose sensors report only findings.
 
 use engine::{
-    runtime::store::{OBJECT, row_key},
     scenario::Scenario as _,
     schema::{ObjectState, SetState},
     testing::TestDriver,
 };
 use serde_json::{Value, json};
+use streams::store::{OBJECT, row_key};
 
 use crate::{File, FromFile, Report};
 

@@ -1,9 +1,8 @@
 //! Rule files whose agents report numbers.
 
-use engine::{
-    scenario::Scenario as _, schema::ObjectState, testing::TestDriver, voting::snapshot::Vocabulary,
-};
+use engine::{scenario::Scenario as _, schema::ObjectState, testing::TestDriver};
 use serde_json::{Value, json};
+use voting::snapshot::Vocabulary;
 
 use crate::{File, FromFile};
 

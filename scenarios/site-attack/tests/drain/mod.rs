@@ -11,20 +11,18 @@ use common::{
     kafka::signature::{Signature, SigningKey},
     schema::{self, SiteAttackReport},
 };
-use engine::{
-    runtime::{
-        store::{Store, StoreResources, memory::MemoryPool},
-        task::{
-            ProcessOutcome, Schemas, Task, TaskSettings,
-            epoch::TaskEpoch,
-            intake::{RecordLimits, SourceRecord},
-        },
+use engine::scenario::Scenario;
+use streams::{
+    store::{Store, StoreResources, memory::MemoryPool},
+    task::{
+        ProcessOutcome, Schemas, Task, TaskSettings,
+        epoch::TaskEpoch,
+        intake::{RecordLimits, SourceRecord},
     },
-    scenario::Scenario,
-    voting::{
-        agents::{activity::AgentActivity, signatures::SigningKeys},
-        processor::{Codecs, ScenarioProcessor},
-    },
+};
+use voting::{
+    agents::{activity::AgentActivity, signatures::SigningKeys},
+    processor::{Codecs, ScenarioProcessor},
 };
 
 /// Number of reports per millisecond of simulated time.

@@ -18,19 +18,7 @@ use common::{
     process::{shutdown::Shutdown, time::now_ms},
     schema,
 };
-use engine::{
-    runtime::{
-        instance::{
-            query::{ClusterView, InstanceView, TaskView},
-            tests::TestInstance,
-        },
-        kafka::fetch::SourceRecord,
-        store::{Store, StoreResources, memory::MemoryPool},
-        task::{self, Task, epoch::Destination, intake::RecordLimits},
-    },
-    scenario::Scenario as _,
-    voting::agents::activity::AgentActivity,
-};
+use engine::scenario::Scenario as _;
 use rdkafka::{
     Message as _, Offset, TopicPartitionList,
     consumer::Consumer as _,
@@ -40,10 +28,19 @@ use rdkafka::{
 use reqwest::{RequestBuilder, header::HeaderMap};
 use serde_json::{Value, json};
 use site_attack::SiteAttackScenario;
+use streams::{
+    instance::{
+        query::{ClusterView, InstanceView, TaskView},
+        tests::TestInstance,
+    },
+    kafka::fetch::SourceRecord,
+    store::{Store, StoreResources, memory::MemoryPool},
+    task::{self, Task, epoch::Destination, intake::RecordLimits},
+};
 use tokio::{net::TcpListener, sync::watch};
+use voting::agents::activity::AgentActivity;
 
 use crate::{
-    agents::senders::SenderLog,
     api::{
         self,
         context::{ApiContext, ContextParts, ServiceStage},
@@ -51,8 +48,9 @@ use crate::{
     },
     budget::HttpBudget,
     cluster::Cluster,
-    config::Config,
+    health::senders::SenderLog,
     server::{
+        config::Config,
         scenario::AppParts,
         scenario_settings::{ScenarioSettings, SharedParts, TypedFactory},
         schemas::RegisteredSchemas,
@@ -390,7 +388,7 @@ fn work(
     let processors = TypedFactory::new(program, scenario).processors(&registered, shared);
     let processor = processors.unwrap()(0);
     let task = Task::new(0, settings, processor, Arc::clone(store), 0).unwrap();
-    let mut task = task.with_layout(Arc::new(engine::runtime::store::OBJECT_LAYOUT.into()));
+    let mut task = task.with_layout(Arc::new(streams::store::OBJECT_LAYOUT.into()));
     let mut schemas = KnownSchemas(registered.registry.clone());
     let consumer: kafka::Consumer = kafka::create(&config.kafka.consumer("test", "test")).unwrap();
     let producer: kafka::Producer = kafka::create(&config.kafka.producer("test")).unwrap();

@@ -155,7 +155,7 @@ fn a_link_of_the_page_needs_a_name_and_a_web_address() {
         "a=javascript:alert(1)",
     ] {
         let args = ["test", "--page-link", link];
-        let parsed = crate::config::Config::<SiteAttackScenario>::try_parse_from(args);
+        let parsed = crate::server::config::Config::<SiteAttackScenario>::try_parse_from(args);
         let error = parsed.err().unwrap().to_string();
         assert!(error.contains("begins with http://"), "{error}");
     }
@@ -168,7 +168,8 @@ fn the_installed_scenarios_must_be_ids_and_include_the_own() {
 
     for list in ["site-down", "site-attack,a/b", "site-attack,"] {
         let args = ["test", "--installed-scenarios", list];
-        let errors = crate::config::Config::<SiteAttackScenario>::parse_from(args).validate();
+        let errors =
+            crate::server::config::Config::<SiteAttackScenario>::parse_from(args).validate();
         assert!(errors[0].contains("including site-attack"), "{errors:?}");
     }
 }

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::http::alerting::{AlertingProblem, ProblemReason};
-use engine::{runtime::task::fates::Fates, voting::agents::missed::MissedTrouble};
 use serde::{Deserialize, Serialize};
+use streams::task::fates::Fates;
+use voting::agents::missed::MissedTrouble;
 
 use super::Application;
-use crate::{agents::list::Fault, cluster::lag::MAX_LAG_MS};
+use crate::{cluster::lag::MAX_LAG_MS, health::list::Fault};
 
 /// A loss is a problem for this time, in ms.
 const SHOWN_FOR_MS: i64 = 2 * 60_000;

@@ -9,14 +9,11 @@ use std::{
 };
 
 use common::http::alerting::{AlertingProblem, AlertingStatus, ProblemReason};
-use engine::{
-    runtime::task::fates::Fates,
-    voting::{
-        agents::missed::MissedTrouble, processor::lost_voters::LostVoters,
-        silences::PatternSilences,
-    },
-};
 use serde::{Deserialize, Serialize};
+use streams::task::fates::Fates;
+use voting::{
+    agents::missed::MissedTrouble, processor::lost_voters::LostVoters, silences::PatternSilences,
+};
 
 use super::{
     list::{Agent, Fault},

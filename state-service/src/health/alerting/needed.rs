@@ -7,10 +7,8 @@ use std::{
 };
 
 use common::process::{panics, time::now_ms};
-use engine::{
-    scenario::{Scenario, SharedFlags},
-    voting::processor::view::agents_for_alarm,
-};
+use engine::scenario::{Scenario, SharedFlags};
+use voting::processor::view::agents_for_alarm;
 
 /// Takes the weights of the first agents that vote. Further ones have the weight 1.
 type Count = Box<dyn Fn(&[u32]) -> usize + Send + Sync>;
@@ -43,7 +41,7 @@ impl AgentsNeeded {
     }
 
     /// The number that is needed of agents with the weight 1.
-    pub(in crate::agents) fn without_weights(&self) -> usize {
+    pub(in crate::health) fn without_weights(&self) -> usize {
         self.without_weights
     }
 

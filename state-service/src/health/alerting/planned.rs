@@ -3,14 +3,14 @@
 use std::{cmp::Ordering, collections::BTreeSet};
 
 use common::http::alerting::PlannedWork;
-use engine::voting::silences::{PatternSilence, PatternSilences};
 use serde::{Deserialize, Serialize};
+use voting::silences::{PatternSilence, PatternSilences};
 
 /// The silences for all objects, according to the partitions that have processed the latest change. A partition that is stuck
 /// may still have a silence that was ended, or may not have a new one yet.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::agents) struct WorkSchedule {
+pub(in crate::health) struct WorkSchedule {
     planned_work: BTreeSet<PlannedWork>,
     /// `None` without a partition. It is 0 if no silence was ever set.
     silences_changed_ms: Option<i64>,
@@ -18,7 +18,7 @@ pub(in crate::agents) struct WorkSchedule {
 
 impl WorkSchedule {
     /// Reads the silences of one partition.
-    pub(in crate::agents) fn of(silences: &PatternSilences, now_ms: i64) -> Self {
+    pub(in crate::health) fn of(silences: &PatternSilences, now_ms: i64) -> Self {
         let all = silences.iter().filter_map(|one| work_of(one, now_ms));
         Self {
             planned_work: all.collect(),
@@ -26,7 +26,7 @@ impl WorkSchedule {
         }
     }
 
-    pub(in crate::agents) fn merge(&mut self, other: Self) {
+    pub(in crate::health) fn merge(&mut self, other: Self) {
         match other.silences_changed_ms.cmp(&self.silences_changed_ms) {
             Ordering::Less => {}
             Ordering::Greater => *self = other,
@@ -36,7 +36,7 @@ impl WorkSchedule {
     }
 
     /// The earliest period, with those that continue it.
-    pub(in crate::agents) fn first(&self) -> Option<PlannedWork> {
+    pub(in crate::health) fn first(&self) -> Option<PlannedWork> {
         let all = self.planned_work.iter().copied();
         all.reduce(|mut first, later| {
             if later.from_ms <= first.until_ms {
@@ -46,7 +46,7 @@ impl WorkSchedule {
         })
     }
 
-    pub(in crate::agents) fn changed_ms(&self) -> Option<i64> {
+    pub(in crate::health) fn changed_ms(&self) -> Option<i64> {
         self.silences_changed_ms.filter(|at_ms| *at_ms > 0)
     }
 }

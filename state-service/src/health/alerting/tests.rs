@@ -2,9 +2,9 @@ use std::sync::Arc;
 
 use ProblemReason::{AgentSilent, LoginRefused, ReportsLost, StaleVotes, TooFewAgents};
 use engine::scenario::Scenario as _;
-use engine::voting::silences::PatternSilence;
 use serde_json::json;
 use site_attack::SiteAttackScenario;
+use voting::silences::PatternSilence;
 
 use super::*;
 
@@ -104,7 +104,8 @@ impl World {
         facts.add_votes_in_alarms(&self.votes_in_alarms);
         facts.has_logs = self.has_logs;
         let flags = Vec::from_iter(self.flags.iter().map(|flag| flag[2..].to_owned()));
-        let rules = crate::incidents::rules::RuleFlags::<SiteAttackScenario>::of(&flags).unwrap();
+        let rules =
+            crate::objects::incidents::rules::RuleFlags::<SiteAttackScenario>::of(&flags).unwrap();
         let scenario = SiteAttackScenario::new(rules.scenario);
         let (status, roster) = facts.status(&Application {
             agents: &self.listed,

@@ -7,10 +7,10 @@ use std::{
 };
 
 use common::http::alerting::{AlertingProblem, ProblemReason};
-use engine::voting::processor::lost_voters::LostVoters;
+use voting::processor::lost_voters::LostVoters;
 
 use super::{AgentsNeeded, Application};
-use crate::agents::{
+use crate::health::{
     list::Agent,
     roster::{Expectation, Roster},
 };

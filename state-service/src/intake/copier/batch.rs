@@ -1,14 +1,12 @@
 //! Writes the copies and the dead letters of one transaction.
 
 use common::{kafka, process::time::now_ms};
-use engine::{
-    runtime::task::{count_dead_letter, dead_letter},
-    service::{Reason, Rejected},
-};
+use engine::service::{Reason, Rejected};
 use rdkafka::{
     Message as _,
     producer::{BaseRecord, Producer as _},
 };
+use streams::task::{count_dead_letter, dead_letter};
 
 use super::{
     TopicCopier,

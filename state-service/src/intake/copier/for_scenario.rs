@@ -7,6 +7,7 @@ use common::{
     process::time::now_ms,
 };
 use engine::service::Rejected;
+use mappings::MonitorWarning;
 use rdkafka::{
     Message as _,
     message::{Header, OwnedHeaders},
@@ -18,10 +19,13 @@ use super::{
     original::Original,
 };
 use crate::{
-    agents::senders::{Sender, SenderLog},
-    hooks::MonitorWarning,
-    objects::{ObjectService, ingest::log_warning, report::ReportOrigin, source::SourceReport},
-    sources::{FoundReport, SourceReader, Sources},
+    health::senders::{Sender, SenderLog},
+    intake::{
+        admission::SourceReport,
+        requests::log_warning,
+        sources::{FoundReport, SourceReader, Sources},
+    },
+    objects::{ObjectService, encoder::ReportOrigin},
 };
 
 pub(crate) struct ForScenario {

@@ -4,24 +4,22 @@
 use std::sync::Arc;
 
 use common::kafka::{native::header_bytes, partitioner::partition_of, tick};
-use engine::{
-    runtime::task::source_position::SourcePosition,
-    service::{Reason, Rejected, Service},
-};
+use engine::service::{Reason, Rejected, Service};
+use mappings::{EventTiming, fields::Fields};
 use rdkafka::{
     Message as _,
     message::{BorrowedHeaders, Header, OwnedHeaders},
 };
 use serde_json::{Map, Value};
+use streams::task::source_position::SourcePosition;
 
 use super::{
     history::History,
     meaning::{Copies, Meaning, NewMeaning, RecordCopy, with_original_time},
     original::Original,
 };
-use crate::{
-    hooks::EventTiming,
-    objects::{fields::Fields, ingest::log_warning},
+use crate::intake::{
+    requests::log_warning,
     sources::{COMMAND_PREFIX, FoundReport, SourceReader, Sources},
 };
 

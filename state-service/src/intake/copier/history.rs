@@ -13,7 +13,7 @@ use std::{
 use common::{kafka, schema::CheckFields};
 
 use super::topic::{Offsets, SourceTopic};
-use crate::objects::source::SourceReport;
+use crate::intake::admission::SourceReport;
 
 /// Maximum number of votes whose latest report is searched for. All reports of further votes are copied.
 const MAX_VOTES: usize = 1_000_000;

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use engine::{runtime::task::ORIGINAL_TIME, service::Rejected};
+use engine::service::Rejected;
 use rdkafka::message::{Header, OwnedHeaders};
+use streams::task::ORIGINAL_TIME;
 
 use super::{history::History, original::Original};
 

@@ -20,11 +20,11 @@ use common::{
     process::{shutdown::Shutdown, time::now_ms},
     schema::DeadLetter,
 };
-use engine::runtime::{
+use rdkafka::ClientConfig;
+use streams::{
     instance::query::{LocalTask, ReadRoute},
     task::source_position::SourcePosition,
 };
-use rdkafka::ClientConfig;
 
 use crate::cluster::Cluster;
 pub(crate) use for_scenario::ForScenario;

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use common::avro::Schema;
-use engine::{runtime::kafka::fetch::SourceRecord, scenario::ForeignRecord};
+use engine::scenario::ForeignRecord;
 use rdkafka::{Message as _, message::BorrowedMessage};
+use streams::kafka::fetch::SourceRecord;
 
 use super::write_time::WriteTime;
 

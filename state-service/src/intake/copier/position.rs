@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use anyhow::bail;
 use common::kafka::bookmark::Bookmark;
-use engine::runtime::task::source_position::SourcePosition;
+use streams::task::source_position::SourcePosition;
 
 use super::{history::FirstStart, topic::Offsets};
 

@@ -13,12 +13,12 @@ use common::{
     },
     kafka::native::last_header,
 };
-use engine::runtime::task::{Schemas as _, lookup::SchemaLookup};
 use rdkafka::{Message as _, message::BorrowedMessage};
+use streams::task::{Schemas as _, lookup::SchemaLookup};
 use tokio::runtime::Handle;
 
 use super::original::Framing;
-use crate::sources::JsonSchemas;
+use crate::intake::sources::JsonSchemas;
 
 /// Clones share their lookups, and remember the registry's answers.
 #[derive(Clone)]

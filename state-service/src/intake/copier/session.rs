@@ -7,14 +7,14 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 use common::{kafka, process::time::now_ms};
-use engine::runtime::{
-    kafka::transactional::{claim_id, transactional},
-    task::source_position::SourcePosition,
-};
 use rdkafka::{
     TopicPartitionList,
     consumer::{Consumer as _, ConsumerGroupMetadata},
     producer::{BaseRecord, Producer as _},
+};
+use streams::{
+    kafka::transactional::{claim_id, transactional},
+    task::source_position::SourcePosition,
 };
 
 use super::{

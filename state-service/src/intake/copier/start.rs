@@ -10,11 +10,12 @@ use common::{
     },
     process::time::now_ms,
 };
-use engine::{
-    metrics::{count_deleted_records, count_truncated_records},
-    runtime::{instance::query::LocalTask, task::source_position::SourcePosition},
-};
 use rdkafka::{consumer::Consumer as _, producer::FutureRecord};
+use streams::{
+    instance::query::LocalTask,
+    metrics::{count_deleted_records, count_truncated_records},
+    task::source_position::SourcePosition,
+};
 use tokio::runtime::Handle;
 
 use super::{

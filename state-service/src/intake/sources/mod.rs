@@ -6,11 +6,7 @@
 use std::sync::Arc;
 
 use engine::scenario::{ForeignRecord, Scenario};
-
-use crate::{
-    hooks::{HookOptions, Hooks, Mapping},
-    objects::fields::Fields,
-};
+use mappings::{HookOptions, Hooks, Mapping, fields::Fields};
 
 mod json_schemas;
 mod reader;

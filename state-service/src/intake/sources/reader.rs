@@ -10,16 +10,15 @@ use common::{
 use engine::{
     scenario::ForeignRecord,
     service::{Reason, Rejected},
-    voting::scenario::Payload,
 };
+use mappings::{
+    EventTiming, HookBody, HookRequest, Hooks, Mapping, MonitorWarning, SkipCache, Speakers,
+    fields::Fields,
+};
+use voting::scenario::Payload;
 
 use super::Sources;
-use crate::{
-    hooks::{
-        EventTiming, HookBody, HookRequest, Hooks, Mapping, MonitorWarning, SkipCache, Speakers,
-    },
-    objects::{fields::Fields, ingest::MAX_REPORTS},
-};
+use crate::intake::requests::MAX_REPORTS;
 
 /// The names of the schemas of operators' commands start with this.
 pub(crate) const COMMAND_PREFIX: &str = "sharedstate.command.";

@@ -2,12 +2,12 @@ use std::fs;
 
 use common::avro::{Schema, wire};
 use engine::scenario::{Decision, Opinion, majority};
+use mappings::EventTiming;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tempfile::TempDir;
 
 use super::*;
-use crate::hooks::EventTiming;
 
 engine::verdicts! {
     enum Host { Clean = "CLEAN" Normal, Compromised = "COMPROMISED" Critical }

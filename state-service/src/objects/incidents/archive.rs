@@ -64,7 +64,7 @@ impl IncidentArchive {
         topic: String,
         registry: &Registry,
     ) -> anyhow::Result<Self> {
-        engine::runtime::kafka::fetch::bound_queue(&mut settings, QUEUE_BYTES);
+        streams::kafka::fetch::bound_queue(&mut settings, QUEUE_BYTES);
         Ok(Self {
             settings,
             topic,

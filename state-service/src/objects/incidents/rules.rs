@@ -9,12 +9,10 @@ use common::{
     kafka,
     schema::{RULE_FILE, RULES_IN_FORCE, RULES_KEY, RuleFile, RulesInForce},
 };
-use engine::{
-    runtime::task::rules_id::RulesId,
-    scenario::{Scenario, SharedFlags},
-    voting::processor::{Codecs, ScenarioProcessor},
-};
+use engine::scenario::{Scenario, SharedFlags};
 use rdkafka::producer::FutureRecord;
+use streams::task::rules_id::RulesId;
+use voting::processor::{Codecs, ScenarioProcessor};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::rule_set::RuleSet;
@@ -419,7 +417,7 @@ mod tests {
         let meaning = |text: &str| {
             from_file::FromFile::meaning(&from_file::File::parse(text).unwrap().into())
         };
-        let text = include_str!("../../../scenarios/from-file/site-slow.toml");
+        let text = include_str!("../../../../scenarios/from-file/site-slow.toml");
         assert_eq!(
             meaning(text),
             meaning(&format!(

@@ -22,9 +22,9 @@ use common::{
     process::time::now_ms,
     schema::ObjectState,
 };
-use engine::runtime::instance::query::TopicId;
 use parking_lot::RwLock;
 use rdkafka::ClientConfig;
+use streams::instance::query::TopicId;
 use tokio::{runtime::Handle, sync::watch};
 
 use super::{
@@ -85,7 +85,7 @@ impl TransitionFeed {
         reader: OutputDecoder,
         topic_id: TopicId,
     ) -> Self {
-        engine::runtime::kafka::fetch::bound_queue(&mut settings, QUEUE_BYTES);
+        streams::kafka::fetch::bound_queue(&mut settings, QUEUE_BYTES);
         Self {
             settings,
             topic,

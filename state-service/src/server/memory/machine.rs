@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use engine::runtime::store::memory::MIN_MIB;
+use streams::store::memory::MIN_MIB;
 
 use super::plan::{BASE_MB, MemoryOrigin};
 

@@ -3,13 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use common::{http::server::open_connections, process::shutdown::Shutdown};
-use engine::runtime::store::{StoreResources, memory::MemoryShares};
+use streams::store::{StoreResources, memory::MemoryShares};
 
 use self::{
     machine::Machine,
     plan::{BASE_MB, MemoryOrigin, MemoryPlan},
 };
-use crate::{budget::HttpBudget, config::Common};
+use super::config::Common;
+use crate::budget::HttpBudget;
 
 mod machine;
 mod plan;

@@ -1,6 +1,6 @@
 //! Divides `--memory-mb` among HTTP, the engine's parts and the rows of the state.
 
-use engine::runtime::store::memory::MemoryShares;
+use streams::store::memory::MemoryShares;
 
 use crate::budget::HttpBudget;
 

@@ -9,7 +9,7 @@ use common::{
 use serde::Serialize;
 
 use super::{foreign::RecordCounts, rules::UsedRules, sources::ReplayResult};
-use crate::offline::time;
+use crate::tools::offline::time;
 
 /// The text lists at most this number of incidents of each kind.
 pub(super) const MAX_LISTED: usize = 20;
@@ -261,12 +261,12 @@ impl fmt::Display for Comparison {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use engine::voting::audit::replay::ReplayEvent;
     use expect_test::expect;
+    use voting::audit::replay::ReplayEvent;
 
     use super::*;
 
-    pub(in crate::backtest) fn example() -> Comparison {
+    pub(in crate::tools::backtest) fn example() -> Comparison {
         let found = |incidents: &[(&str, i64, Option<i64>)]| {
             let incident = |(object, began, ended): &(&str, i64, Option<i64>)| {
                 let mut incident =
@@ -301,11 +301,11 @@ pub(super) mod tests {
         });
         comparison.rules = UsedRules {
             source: "the settings".to_owned(),
-            today: crate::incidents::rule_set::RuleSet {
+            today: crate::objects::incidents::rule_set::RuleSet {
                 flags: vec!["quorum=2".to_owned()],
                 file: None,
             },
-            new: crate::incidents::rule_set::RuleSet {
+            new: crate::objects::incidents::rule_set::RuleSet {
                 flags: vec!["quorum=3".to_owned()],
                 file: None,
             },

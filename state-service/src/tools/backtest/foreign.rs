@@ -5,17 +5,16 @@ use std::{fmt, sync::Arc};
 use anyhow::{Result, anyhow};
 use common::{avro::Schema, process::text::printable};
 use engine::scenario::{ForeignRecord, Scenario};
+use mappings::{EventTiming, Hooks, fields::Fields};
 use serde::Serialize;
 
 use super::ReplayFactory;
 use crate::{
-    hooks::{EventTiming, Hooks},
-    objects::{
-        fields::Fields,
-        report::{ReportEncoder, ReportOrigin, STORED_NAMES, complete},
-        source::SourceReport,
+    intake::{
+        admission::SourceReport,
+        sources::{FoundReport, SourceReader, SourceSetting, Sources},
     },
-    sources::{FoundReport, SourceReader, SourceSetting, Sources},
+    objects::encoder::{ReportEncoder, ReportOrigin, STORED_NAMES, complete},
 };
 
 /// What has become of the records of a topic or a file.

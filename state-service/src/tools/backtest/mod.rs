@@ -15,23 +15,23 @@ use common::{
     },
     schema,
 };
-use engine::{
-    runtime::{
-        store::memory::MemoryPool,
-        task::{
-            self,
-            intake::{MAX_RECORD_BYTES, RecordLimits},
-        },
+use engine::scenario::Scenario;
+use streams::{
+    store::memory::MemoryPool,
+    task::{
+        self,
+        intake::{MAX_RECORD_BYTES, RecordLimits},
     },
-    scenario::Scenario,
-    voting::{audit::replay::Replay, processor::Codecs},
 };
+use voting::{audit::replay::Replay, processor::Codecs};
 
+use super::offline::{OfflineApp, OfflineArgs, encoder};
 use crate::{
-    incidents::rules::{RuleFlags, as_ms},
-    objects::report::ReportEncoder,
-    offline::{OfflineApp, OfflineArgs, encoder},
-    sources::SourceSetting,
+    intake::sources::SourceSetting,
+    objects::{
+        encoder::ReportEncoder,
+        incidents::rules::{RuleFlags, as_ms},
+    },
 };
 
 mod comparison;
@@ -197,7 +197,7 @@ fn split_args(args: &[OsString], rules: &clap::Command, archived: &[String]) -> 
 
 /// Runs the command. `args` are without the word `backtest`.
 pub(crate) fn main<S: Scenario>(args: &[OsString]) -> ExitCode {
-    let service = crate::config::Config::<S>::command();
+    let service = crate::server::config::Config::<S>::command();
     let split = |archived: &[String]| split_args(args, &RuleFlags::<S>::command(), archived);
     let parse = |args| parse_part::<BacktestConfig<S>>(args, &service);
     // The first reading finds mistakes, and says where the archived rules are.

@@ -5,7 +5,7 @@ use std::{collections::HashMap, fmt::Write as _};
 use common::process::text::printable;
 
 use super::comparison::{AlarmTotals, Comparison, shown, span};
-use crate::offline::time;
+use crate::tools::offline::time;
 
 /// At most this number of objects is drawn. Those for which the rules differ come first.
 const MAX_OBJECTS: usize = 200;
@@ -107,7 +107,7 @@ pub(super) fn draw(comparison: &Comparison) -> String {
 mod tests {
     #[test]
     fn each_incident_is_drawn_and_names_stay_text() {
-        let svg = super::draw(&crate::backtest::comparison::tests::example());
+        let svg = super::draw(&crate::tools::backtest::comparison::tests::example());
         assert_eq!(svg.matches("<title>").count(), 7);
         assert!(
             svg.contains(">&lt;b&gt;</text>") && !svg.contains("<b>"),

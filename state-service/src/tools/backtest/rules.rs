@@ -7,12 +7,11 @@ use engine::scenario::Scenario;
 use serde::Serialize;
 
 use crate::{
-    incidents::{
+    objects::incidents::{
         rule_set::RuleSet,
         rules::{REFRESH_INTERVAL, RuleFlags, as_ms},
     },
-    offline::archived_rules,
-    offline::{OfflineApp, time},
+    tools::offline::{OfflineApp, archived_rules, time},
 };
 
 /// The rules that a backtest has compared, as flags such as `quorum=2`.

@@ -13,6 +13,13 @@ use common::{
 use engine::scenario::{ForeignRecord, Scenario};
 use indicatif::ProgressBar;
 use itertools::Itertools as _;
+use mappings::{
+    Hooks, Mapping,
+    split::{
+        chunks::{CHUNK_BYTES, Chunk, Chunks, count_lines},
+        values::BatchValues,
+    },
+};
 use serde_json::{Map, Value, json};
 
 use super::{
@@ -21,16 +28,8 @@ use super::{
     logs,
 };
 use crate::{
-    hooks::{
-        Hooks, Mapping,
-        split::{
-            chunks::{CHUNK_BYTES, Chunk, Chunks, count_lines},
-            values::BatchValues,
-        },
-    },
-    objects::source::SourceReport,
-    offline::time,
-    sources::SourceSetting,
+    intake::{admission::SourceReport, sources::SourceSetting},
+    tools::offline::time,
 };
 
 struct SampleReader<'f, S: Scenario> {

@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use engine::{
-    runtime::kafka::fetch::SourceRecord, scenario::Scenario, voting::audit::replay::Replay,
-};
+use engine::scenario::Scenario;
+use streams::kafka::fetch::SourceRecord;
+use voting::audit::replay::Replay;
 
 use super::{
     ReplayFactory,

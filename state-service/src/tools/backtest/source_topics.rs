@@ -20,7 +20,10 @@ use super::{
     sorter::RecordedReport,
     sources::ReplayResult,
 };
-use crate::{incidents::rules::as_ms, objects::source::SourceReport, sources::JsonSchemas};
+use crate::{
+    intake::{admission::SourceReport, sources::JsonSchemas},
+    objects::incidents::rules::as_ms,
+};
 
 /// The rate limit is checked after this number of records.
 const PACE_RECORDS: u64 = 1_000;

@@ -21,25 +21,23 @@ use common::{
         time::{now_ms, other_unit},
     },
 };
-use engine::{
-    runtime::{
-        kafka::fetch::{Fetched, Fetcher},
-        task::Schemas,
-    },
-    scenario::Scenario,
-    voting::{
-        agents::signatures::FailedCheck,
-        audit::replay::{Replay, ReplayEvent, is_tick},
-    },
-};
+use engine::scenario::Scenario;
 use serde_json::Value;
+use streams::{
+    kafka::fetch::{Fetched, Fetcher},
+    task::Schemas,
+};
 use tokio::runtime::Handle;
+use voting::{
+    agents::signatures::FailedCheck,
+    audit::replay::{Replay, ReplayEvent, is_tick},
+};
 
 use super::{
     ReplayFactory, foreign::RecordCounts, recorded::RecordedValues, sorted_replay::SortedReplay,
     sorter::RecordedReport,
 };
-use crate::offline::archived_rules;
+use crate::tools::offline::archived_rules;
 
 /// Number of records that are taken from librdkafka at once.
 const BATCH: usize = 1_000;

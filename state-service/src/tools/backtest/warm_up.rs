@@ -10,8 +10,8 @@ use engine::scenario::Scenario;
 
 use super::ReplayFactory;
 use crate::{
-    incidents::rules::{RuleFlags, as_ms},
-    offline::time,
+    objects::incidents::rules::{RuleFlags, as_ms},
+    tools::offline::time,
 };
 
 /// Maximum number of records in the sample.

@@ -15,7 +15,7 @@ use common::{
 use serde_json::json;
 
 use super::{DeadLettersConfig, Place, StoredLetter, schemas::SourceSchemas};
-use crate::offline::{OfflineApp, time};
+use crate::tools::offline::{OfflineApp, time};
 
 /// The text lists at most this number of dead letters.
 const MAX_LISTED: usize = 100;

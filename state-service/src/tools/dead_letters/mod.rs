@@ -17,16 +17,13 @@ use common::{
     },
     schema::{DEAD_LETTER, DeadLetter},
 };
-use engine::runtime::task::processor::Reason;
 use rdkafka::{
     Message as _,
     message::{BorrowedHeaders, OwnedHeaders},
 };
+use streams::task::processor::Reason;
 
-use crate::{
-    offline::kind::StateKind,
-    offline::{OfflineApp, OfflineArgs},
-};
+use super::offline::{OfflineApp, OfflineArgs, kind::StateKind};
 
 mod list;
 mod resend;

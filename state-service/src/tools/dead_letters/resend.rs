@@ -12,15 +12,15 @@ use common::{
     kafka::RecordWriter,
     process::output,
 };
-use engine::runtime::task::is_truncated;
 use rdkafka::{
     message::{Header, OwnedHeaders},
     producer::FutureRecord,
 };
+use streams::task::is_truncated;
 use tokio::runtime::Handle;
 
 use super::{DeadLettersConfig, Place, StoredLetter, schemas::SourceSchemas};
-use crate::offline::OfflineApp;
+use crate::tools::offline::OfflineApp;
 
 /// Reports are written when they have this number, or this size in bytes.
 const BATCH_RECORDS: usize = 1_000;

@@ -11,7 +11,7 @@ use common::{
 };
 
 use super::StoredLetter;
-use crate::offline::OfflineApp;
+use crate::tools::offline::OfflineApp;
 
 pub(super) struct SourceSchemas<'a> {
     application: &'a OfflineApp,

@@ -9,11 +9,10 @@ use common::{
         MUTES_IN_FORCE, MutesInForce, RULE_FILE, RULES_IN_FORCE, RULES_KEY, RuleFile, RulesInForce,
     },
 };
-
-use engine::voting::agents::mutes::Mutes;
+use voting::agents::mutes::Mutes;
 
 use super::OfflineApp;
-use crate::incidents::rule_set::RuleSet;
+use crate::objects::incidents::rule_set::RuleSet;
 
 /// The rules with which an instance has started.
 pub(crate) struct ArchivedRules {

@@ -6,19 +6,15 @@ use common::{
     avro::{Encoder, Schema, registry::Registry},
     schema::{ObjectState, STATE},
 };
-use engine::{
-    scenario::Scenario,
-    service::Value,
-    voting::{
-        processor::{Codecs, view},
-        snapshot::{ExportedObject, FileSchemas, ObjectImporter, Vocabulary},
-    },
+use engine::{scenario::Scenario, service::Value};
+use voting::{
+    processor::{Codecs, view},
+    snapshot::{ExportedObject, FileSchemas, ObjectImporter, Vocabulary},
 };
 
 use crate::{
-    config::Config,
-    incidents::{rule_set::RuleSet, rules::RuleFlags},
-    server::stored_rules,
+    objects::incidents::{rule_set::RuleSet, rules::RuleFlags},
+    server::{config::Config, stored_rules},
 };
 
 /// A scenario or another service. The type has the flags that decide about its rows. The defaults are for a service that does not

@@ -24,8 +24,9 @@ use common::{
     process::{logging, output},
     schema::{DEAD_LETTER, DeadLetter},
 };
-use engine::{runtime::kafka::fetch::SourceRecord, service::Reason};
+use engine::service::Reason;
 use serde::de::DeserializeOwned;
+use streams::kafka::fetch::SourceRecord;
 use tokio::runtime::Handle;
 
 use crate::server::manifest::ManifestStore;

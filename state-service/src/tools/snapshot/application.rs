@@ -11,8 +11,8 @@ use rdkafka::{
 use tokio::runtime::Handle;
 
 use crate::{
-    offline::OfflineApp,
     server::manifest::{Manifest, ManifestStore},
+    tools::offline::OfflineApp,
 };
 
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

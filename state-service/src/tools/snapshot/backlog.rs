@@ -4,13 +4,13 @@ use std::{collections::BTreeMap, ops::Range};
 
 use anyhow::Result;
 use common::avro::wire;
-use engine::runtime::task::source_position::SourcePosition;
-use engine::voting::{
+use streams::task::source_position::SourcePosition;
+use voting::{
     audit::{changelog::source_record, replay::is_tick},
     snapshot::ExportedPartition,
 };
 
-use crate::offline::OfflineApp;
+use crate::tools::offline::OfflineApp;
 
 /// Does the reports topic have a record after these `positions` whose order matters? Reports carry their time, so for a
 /// service that `votes`, only commands count.

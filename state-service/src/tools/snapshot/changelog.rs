@@ -7,14 +7,12 @@ use std::{collections::BTreeMap, ops::Range};
 
 use anyhow::{Result, bail};
 use common::kafka::reader::TopicReader;
-use engine::{
-    runtime::store::{OBJECT, digest},
-    voting::snapshot::ExportedPartition,
-};
 use rdkafka::Message as _;
+use streams::store::{OBJECT, digest};
+use voting::snapshot::ExportedPartition;
 
 use super::{last_rows::LastRows, progress::Progress};
-use crate::offline::{OfflineApp, RateLimiter};
+use crate::tools::offline::{OfflineApp, RateLimiter};
 
 /// Memory of the program and its Kafka clients, in MiB.
 const FIXED_MIB: usize = 96;

@@ -7,14 +7,14 @@ use common::{
     avro::Schema,
     kafka::{LARGEST_RECORD_BYTES, partitioner::partition_of},
 };
-use engine::voting::snapshot::ExportedPartition;
+use voting::snapshot::ExportedPartition;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
     file::{ExportFile, FIRST_FORMAT, FileEnd, Line, RowContent},
     plan::LargestRecords,
 };
-use crate::offline::kind::RowConverter;
+use crate::tools::offline::kind::RowConverter;
 
 /// What is known of a file without mistakes.
 #[derive(Default)]

@@ -21,10 +21,8 @@ use common::{
     },
     schema::RULES_KEY,
 };
-use engine::{
-    runtime::task::stores::NamedKey,
-    voting::snapshot::{ExportedPartition, ExportedRecord, Vocabulary, export_object},
-};
+use streams::task::stores::NamedKey;
+use voting::snapshot::{ExportedPartition, ExportedRecord, Vocabulary, export_object};
 
 use super::{
     application::{FoundApp, block_on},
@@ -33,11 +31,7 @@ use super::{
     journal,
     last_rows::LastRows,
 };
-use crate::{
-    offline::archived_rules,
-    offline::kind::StateKind,
-    offline::{OfflineApp, OfflineArgs},
-};
+use crate::tools::offline::{OfflineApp, OfflineArgs, archived_rules, kind::StateKind};
 
 /// Write the state of an application to a file
 ///

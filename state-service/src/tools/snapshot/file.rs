@@ -9,8 +9,8 @@ use std::{
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use common::process::text::{self, printable};
-use engine::voting::snapshot::{ExportedObject, ExportedPartition, ExportedRecord, Vocabulary};
 use serde::{Deserialize, Serialize};
+use voting::snapshot::{ExportedObject, ExportedPartition, ExportedRecord, Vocabulary};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{numbers, progress::Progress};

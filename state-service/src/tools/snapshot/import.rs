@@ -15,7 +15,7 @@ use common::{
     },
     schema::STATE,
 };
-use engine::voting::{
+use voting::{
     silences::PatternSilences,
     snapshot::{ImportTarget, Vocabulary},
 };
@@ -34,13 +34,16 @@ use super::{
     states::PublishedStates,
 };
 use crate::{
-    offline::kind::{RowConverter, StateKind},
-    offline::{OfflineApp, OfflineArgs, time},
     server::{
         manifest::{Manifest, ReplayStart},
         replacement::{
             ImportOptions, ReplacementPlan, ResumePoint, TopicStep, UnfinishedReplacement,
         },
+    },
+    tools::offline::{
+        OfflineApp, OfflineArgs,
+        kind::{RowConverter, StateKind},
+        time,
     },
 };
 

@@ -9,15 +9,13 @@ use common::{
     process::{output, time::now_ms},
     schema::ObjectState,
 };
-use engine::{
-    runtime::{
-        store::{OBJECT, row_key},
-        task::{replay, stores::NamedKey},
-    },
-    voting::{
-        silences::PatternSilences,
-        snapshot::{ExportedObject, ImportTarget},
-    },
+use streams::{
+    store::{OBJECT, row_key},
+    task::{replay, stores::NamedKey},
+};
+use voting::{
+    silences::PatternSilences,
+    snapshot::{ExportedObject, ImportTarget},
 };
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -31,7 +29,7 @@ use super::{
     states::{PublishedStates, state_hash, value_hash},
     topics::TopicEditor,
 };
-use crate::offline::kind::RowConverter;
+use crate::tools::offline::kind::RowConverter;
 
 /// What is written where.
 pub(super) struct Load<'a> {

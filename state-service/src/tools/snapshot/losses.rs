@@ -2,10 +2,8 @@
 
 use anyhow::Result;
 use common::process::text::printable;
-use engine::{
-    runtime::{store::OBJECT, task::stores::NamedKey},
-    voting::snapshot::{Vocabulary, export_object},
-};
+use streams::{store::OBJECT, task::stores::NamedKey};
+use voting::snapshot::{Vocabulary, export_object};
 
 use super::{application::FoundApp, changelog::ChangelogScan, export::MemoryArgs};
 

@@ -3,13 +3,11 @@
 use std::{collections::BTreeMap, ops::Range};
 
 use anyhow::Result;
-use engine::{
-    runtime::{
-        store::OBJECT,
-        task::{replay::ReplayEnd, source_position, stores::NamedKey},
-    },
-    voting::snapshot::ExportedPartition,
+use streams::{
+    store::OBJECT,
+    task::{replay::ReplayEnd, source_position, stores::NamedKey},
 };
+use voting::snapshot::ExportedPartition;
 
 use super::{
     application::{FoundApp, block_on},

@@ -24,9 +24,8 @@ use super::{
     replacement::Replacement,
 };
 use crate::{
-    offline::OfflineArgs,
-    offline::kind::StateKind,
     server::replacement::{ImportOptions, ReplacementPlan, UnfinishedReplacement},
+    tools::offline::{OfflineArgs, kind::StateKind},
 };
 
 /// Spread the state of an application over more partitions

@@ -16,7 +16,7 @@ use common::{
     },
     process::{config::program, output, time::now_ms},
 };
-use engine::runtime::instance::{
+use streams::instance::{
     kafka_monitor,
     reset::{self, ResetPlan, ResetTarget},
 };
@@ -33,13 +33,13 @@ use super::{
     topics::TopicEditor,
 };
 use crate::{
-    offline::kind::StateKind,
     server::{
         last_copy,
         manifest::Manifest,
         replacement::{OldTopics, ReplacementPlan, ResumePoint, TopicStep, UnfinishedReplacement},
         topics::{RequiredTopics, TopicLayout},
     },
+    tools::offline::kind::StateKind,
 };
 
 const TAKEN_OVER: &str = "another command has taken over, so this one has stopped";

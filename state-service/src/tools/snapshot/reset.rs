@@ -12,10 +12,8 @@ use common::{
     },
     schema::MutesInForce,
 };
-use engine::{
-    runtime::task::{replay::ReplayEnd, source_position::SourcePosition},
-    voting::snapshot::{ExportedPartition, ImportTarget},
-};
+use streams::task::{replay::ReplayEnd, source_position::SourcePosition};
+use voting::snapshot::{ExportedPartition, ImportTarget};
 
 use super::{
     application::{FoundApp, TargetArgs},
@@ -26,12 +24,11 @@ use super::{
     rows::NewChangelog,
 };
 use crate::{
-    offline::kind::StateKind,
-    offline::{OfflineArgs, time},
     server::{
         manifest::Manifest,
         replacement::{ReplacementPlan, UnfinishedReplacement},
     },
+    tools::offline::{OfflineArgs, kind::StateKind, time},
 };
 
 /// A mute that was issued up to this time after the first record, in ms, may still be older, because clocks differ.

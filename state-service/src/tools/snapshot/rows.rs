@@ -4,11 +4,9 @@ use std::{collections::BTreeSet, ops::Range};
 
 use anyhow::{Context as _, Result, ensure};
 use common::{avro::wire, kafka::RecordWriter, process::time::now_ms};
-use engine::{
-    runtime::{store::digest, task::replay},
-    voting::snapshot::ImportTarget,
-};
 use rdkafka::producer::FutureRecord;
+use streams::{store::digest, task::replay};
+use voting::snapshot::ImportTarget;
 
 use super::{
     application::{FoundApp, block_on},

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{check::CheckedFile, file::Header, losses::ObjectList};
-use crate::{offline::OfflineApp, offline::kind::RowConverter};
+use crate::tools::offline::{OfflineApp, kind::RowConverter};
 
 /// What tells the states of one object apart.
 #[derive(Deserialize)]

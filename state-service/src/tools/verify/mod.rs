@@ -11,22 +11,17 @@ use common::{
     },
     schema,
 };
-use engine::{
-    runtime::task::rules_id::RulesId,
-    scenario::Scenario,
-    voting::{
-        audit::comparison::ComparisonScope,
-        processor::{Codecs, ScenarioProcessor},
-    },
+use engine::scenario::Scenario;
+use streams::task::rules_id::RulesId;
+use voting::{
+    audit::comparison::ComparisonScope,
+    processor::{Codecs, ScenarioProcessor},
 };
 
-use crate::{
-    incidents::{
-        rule_set::RuleSet,
-        rules::{RuleFlags, as_ms},
-    },
-    offline::archived_rules,
-    offline::{OfflineApp, OfflineArgs, encoder, time},
+use super::offline::{OfflineApp, OfflineArgs, archived_rules, encoder, time};
+use crate::objects::incidents::{
+    rule_set::RuleSet,
+    rules::{RuleFlags, as_ms},
 };
 
 mod summary;
@@ -85,7 +80,7 @@ impl<S: Scenario> Validate for VerifyConfig<S> {
 
 /// Runs the command. `args` are without the word `verify`.
 pub(crate) fn main<S: Scenario>(args: Vec<OsString>) -> ExitCode {
-    let service = crate::config::Config::<S>::command();
+    let service = crate::server::config::Config::<S>::command();
     let config: VerifyConfig<S> = parse_part(args.clone(), &service);
     let flags = texts_of_part::<VerifyConfig<S>>(args, &service);
     let flags = flags

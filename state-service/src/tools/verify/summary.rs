@@ -3,12 +3,12 @@
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use common::process::text::printable;
-use engine::voting::audit::{
+use voting::audit::{
     changelog::NotChecked,
     comparison::{Finding, Publication},
 };
 
-use crate::{offline::archived_rules::ArchivedRules, offline::time};
+use crate::tools::offline::{archived_rules::ArchivedRules, time};
 
 /// The results of all objects.
 pub(super) struct VerifySummary {

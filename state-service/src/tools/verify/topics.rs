@@ -8,26 +8,23 @@ use common::{
     kafka::{self, partitioner::partition_of, reader::TopicReader, record::TopicRecord},
     schema::{DEAD_LETTER, INCIDENT_EVENT, IncidentEvent, ObjectState},
 };
-use engine::{
-    runtime::{
-        store::memory::MemoryPool,
-        task::{Original, Schemas, TaskSettings, intake::RecordLimits, rules_id::RulesId},
-    },
-    scenario::Scenario,
-    service::Reason,
-    voting::{
-        audit::{
-            changelog::{ChangelogReplay, ReplayInput, ReplayedPartition, source_record},
-            comparison::{ComparisonScope, Publication, PublishedRecords},
-            replay::is_tick,
-        },
-        processor::ScenarioProcessor,
-    },
+use engine::{scenario::Scenario, service::Reason};
+use streams::{
+    store::memory::MemoryPool,
+    task::{Original, Schemas, TaskSettings, intake::RecordLimits, rules_id::RulesId},
 };
 use tokio::runtime::Handle;
+use voting::{
+    audit::{
+        changelog::{ChangelogReplay, ReplayInput, ReplayedPartition, source_record},
+        comparison::{ComparisonScope, Publication, PublishedRecords},
+        replay::is_tick,
+    },
+    processor::ScenarioProcessor,
+};
 
 use super::{KnownRules, summary::VerifySummary};
-use crate::offline::{OfflineApp, RateLimiter, RejectedRecords, encoder};
+use crate::tools::offline::{OfflineApp, RateLimiter, RejectedRecords, encoder};
 
 /// Memory for the cached objects of a replay, in bytes.
 const OBJECTS_BYTES: usize = 32 << 20;

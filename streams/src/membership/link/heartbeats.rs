@@ -11,7 +11,7 @@ use common::kafka::{self, KafkaArgs, topics::TopicNames};
 use parking_lot::Mutex;
 use rdkafka::producer::{BaseRecord, Producer as _};
 
-use crate::runtime::{
+use crate::{
     membership::{InstanceId, InstanceRow, PlanNumber, TaskRow, heartbeat::OwnRow, lease},
     threads::spawn_thread,
 };

@@ -15,7 +15,7 @@ use rdkafka::{
 };
 
 use super::{LeaderRequest, LeadershipChange, REQUEST_TIMEOUT, Spares};
-use crate::runtime::{
+use crate::{
     kafka::transactional::{self, transactional},
     membership::Plan,
     threads::spawn_thread,

@@ -11,7 +11,7 @@ use common::kafka::{self, KafkaArgs, topics::TopicNames};
 use rdkafka::{Message as _, Offset, TopicPartitionList, consumer::Consumer as _};
 
 use super::{InstanceRow, PlanRow, catch_up::MembershipTopic};
-use crate::runtime::kafka::fetch::{Fetched, Fetcher, find_leaders};
+use crate::kafka::fetch::{Fetched, Fetcher, find_leaders};
 
 mod heartbeats;
 mod leader;

@@ -15,7 +15,7 @@ use super::{
     REQUEST_TIMEOUT, claim_producer,
     leader::{connect_producer, initialise},
 };
-use crate::runtime::kafka::transactional::transactional;
+use crate::kafka::transactional::transactional;
 
 /// The time that a broker gets to abort an open transaction, before the second producer of a fence asks for the id.
 const ABORT_DELAY: Duration = Duration::from_millis(60);

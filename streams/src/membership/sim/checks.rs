@@ -5,7 +5,7 @@ use super::{
     process::Process,
     world::{Event, Sender, World, name_of},
 };
-use crate::runtime::membership::{InstanceRow, Plan, local::PartitionPhase};
+use crate::membership::{InstanceRow, Plan, local::PartitionPhase};
 
 /// Time between two checks whether the group is healthy, in ms.
 const LOOK: u64 = 100;

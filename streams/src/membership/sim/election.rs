@@ -6,7 +6,7 @@ use super::{
     process::Process,
     world::{Caller, Event, Step, World},
 };
-use crate::runtime::membership::{
+use crate::membership::{
     Plan,
     controller::{ControllerEvent as Message, LeaderRequest, LeadershipChange},
 };

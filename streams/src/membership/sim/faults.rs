@@ -2,7 +2,7 @@
 //! rare sequences of one kind are not hidden by the others.
 
 use super::world::{Event, Random, World, name_of};
-use crate::runtime::membership::controller::ControllerEvent as Message;
+use crate::membership::controller::ControllerEvent as Message;
 
 const WEEK: u64 = 7 * 24 * 60 * 60 * 1_000;
 

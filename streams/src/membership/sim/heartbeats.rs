@@ -5,7 +5,7 @@ use super::{
     process::Process,
     world::{Caller, Event, Step, World},
 };
-use crate::runtime::membership::{InstanceRow, InstanceStatus, heartbeat::OwnRow};
+use crate::membership::{InstanceRow, InstanceStatus, heartbeat::OwnRow};
 
 /// Timeout for writing the last row, in ms.
 const FLUSH_TIMEOUT: u64 = 3_000;

@@ -7,7 +7,7 @@ use super::{
     Sabotage,
     world::{Event, Sender, World},
 };
-use crate::runtime::membership::{InstanceRow, Plan, PlanNumber};
+use crate::membership::{InstanceRow, Plan, PlanNumber};
 
 /// The transactional id of the leader.
 pub(super) const LEADER_ID: &str = "leader";

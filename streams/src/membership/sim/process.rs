@@ -14,7 +14,7 @@ use super::{
     worker::{Order, Task, Worker},
     world::{Caller, Event, Step, World, name_of},
 };
-use crate::runtime::membership::{
+use crate::membership::{
     AssignmentRules, Cluster, InstanceRow, MembershipUpdate, PlanNumber, PlanRow, SUSPECTED_AFTER,
     catch_up::{CatchUpReason, MembershipTopic},
     controller::{

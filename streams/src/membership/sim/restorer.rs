@@ -7,7 +7,7 @@ use super::{
     process::Process,
     world::{Event, Step, World},
 };
-use crate::runtime::membership::controller::ControllerEvent as Message;
+use crate::membership::controller::ControllerEvent as Message;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Job {

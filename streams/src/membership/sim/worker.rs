@@ -8,7 +8,7 @@ use super::{
     process::Process,
     world::{Caller, Event, Sender, Step, World, name_of},
 };
-use crate::runtime::membership::controller::ControllerEvent as Message;
+use crate::membership::controller::ControllerEvent as Message;
 
 /// A task. Its next commit continues from the changelog position `changelog`.
 #[derive(Debug, Clone, Copy)]

@@ -15,7 +15,7 @@ use super::{
     kafka::{Answer, Kafka, Request},
     process::Process,
 };
-use crate::runtime::membership::PlanNumber;
+use crate::membership::PlanNumber;
 
 /// Maximum number of lines in the trace.
 const TRACE: usize = 250;

@@ -1,7 +1,7 @@
 //! Sequences of events that the simulation does not check, or finds too rarely.
 
 use super::*;
-use crate::runtime::membership::{
+use crate::membership::{
     catch_up::MembershipTopic,
     controller::{Controller, ControllerEvent, ControllerSettings, Effect},
     local::PartitionAction,

@@ -6,7 +6,7 @@ mod writers;
 use std::collections::BTreeMap;
 
 use super::{assign::Placement, *};
-use crate::runtime::store::OBJECT_LAYOUT;
+use crate::store::OBJECT_LAYOUT;
 
 const PREVIOUS_LAYOUT: u8 = common::schema::Capability::PREVIOUS_LAYOUT;
 

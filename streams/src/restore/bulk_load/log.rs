@@ -6,7 +6,7 @@ use std::{hint::black_box, iter, mem};
 use smallvec::SmallVec;
 
 use super::records::{ArenaPosition, RecordArena};
-use crate::runtime::{
+use crate::{
     kafka::LOOK_AHEAD,
     store::{hash_index::hash, keys::common_prefix_len, last_rows::prefetch, rows::RowRef},
 };

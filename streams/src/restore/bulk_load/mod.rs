@@ -10,14 +10,13 @@ use std::{
 };
 
 use itertools::Either;
+use objects::ObjectRows;
 use parking_lot::Mutex;
 
-use crate::runtime::{
+use crate::{
     store::{RunningDigest, Store, StoreError, TIMER, keys::is_object, pending::PendingRows},
     task::timers::{self, TimerOf, ranges::RangeBuilder},
 };
-
-use objects::ObjectRows;
 
 mod log;
 mod objects;
@@ -178,7 +177,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::{log::RowLog, *};
-    use crate::runtime::{
+    use crate::{
         store::{StoreResources, digest, tests::crash},
         task::timers::{self, ranges::KeyRange},
     };

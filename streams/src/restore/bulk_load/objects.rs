@@ -6,7 +6,7 @@ use std::mem;
 use itertools::Either;
 
 use super::log::RowLog;
-use crate::runtime::store::{last_rows::LastRows, rows::RowRef};
+use crate::store::{last_rows::LastRows, rows::RowRef};
 
 #[derive(Debug)]
 pub(super) enum ObjectRows {

@@ -4,7 +4,7 @@ use std::{mem, ops::Deref};
 
 use memmap2::{Advice, MmapMut};
 
-use crate::runtime::store::{hash_index::to_u32, rows::RowRef};
+use crate::store::{hash_index::to_u32, rows::RowRef};
 
 /// Chunk size. A single growing buffer would be copied when it is reallocated, and briefly need twice the memory.
 const CHUNK: usize = GRAINS as usize * GRAIN;

@@ -1,7 +1,7 @@
 //! Compares a store with the changelog and with the active store.
 
 use super::*;
-use crate::runtime::{
+use crate::{
     store::{
         digest::{self, Digest},
         rows::Rows,

@@ -15,7 +15,7 @@ use super::{
     progress::RestorePhase,
     reader::{ChangelogReader, NEARLY_READ, RestoreMode},
 };
-use crate::runtime::{
+use crate::{
     store::{Store, StoreResources, tests::crash},
     task::timers::{parse, ranges::KeyRange, row_key},
 };

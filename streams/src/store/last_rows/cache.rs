@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use smallvec::SmallVec;
 
 use super::{At, GRAINS, LastRows, Records};
-use crate::runtime::{
+use crate::{
     kafka::LOOK_AHEAD,
     store::hash_index::{Hash, HashIndex, to_u32},
 };

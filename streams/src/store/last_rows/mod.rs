@@ -11,7 +11,7 @@ use super::{
     keys::{common_prefix_len, head},
     rows::RowRef,
 };
-use crate::runtime::kafka::LOOK_AHEAD;
+use crate::kafka::LOOK_AHEAD;
 
 pub(super) mod cache;
 

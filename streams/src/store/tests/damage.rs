@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::*;
-use crate::runtime::store::meta::{COMPLETE, IDENTITY, POSITION};
+use crate::store::meta::{COMPLETE, IDENTITY, POSITION};
 
 const ROWS: usize = 6000;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::runtime::store::memtable::Checkpoint;
+use crate::store::memtable::Checkpoint;
 
 #[derive(Debug, Clone)]
 enum Step {

@@ -1,7 +1,7 @@
 use std::path::Path;
 
 use super::*;
-use crate::runtime::store::rows::Row;
+use crate::store::rows::Row;
 
 mod compaction;
 mod damage;

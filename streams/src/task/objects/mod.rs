@@ -6,12 +6,15 @@
 
 use std::{hint::black_box, sync::Arc};
 
-use smallvec::SmallVec;
-
 use chunked_vec::ChunkedVec;
 use sample::Sample;
+use smallvec::SmallVec;
 
-use crate::runtime::{
+use super::{
+    epoch::TaskEpoch,
+    processor::{MAX_VALUE_BYTES, Value},
+};
+use crate::{
     kafka::LOOK_AHEAD,
     store::{
         Class, ClassChange, KeyFilter, OBJECT, Store, StoreError, digest,
@@ -19,10 +22,6 @@ use crate::runtime::{
         keys::{NAMED, common_prefix_len_of_all, head},
         memory::{MemoryPool, Reservation},
         rows::{ROW_BYTES, Rows},
-    },
-    task::{
-        epoch::TaskEpoch,
-        processor::{MAX_VALUE_BYTES, Value},
     },
 };
 
@@ -232,7 +231,7 @@ impl<V: Value> Objects<V> {
     }
 
     /// The keys of all objects whose latest change may not be in the store yet.
-    pub(crate) fn uncommitted_keys(&self) -> Vec<Vec<u8>> {
+    pub fn uncommitted_keys(&self) -> Vec<Vec<u8>> {
         let touched = self
             .touched
             .iter()

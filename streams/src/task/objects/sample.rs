@@ -4,7 +4,7 @@
 //! keys, and leaves the rest of its memory to the store, which caches rows. The sample keeps its proportional share of
 //! the memory, so its hit rate still shows what the whole cache would achieve.
 
-use crate::runtime::store::hash_index::Hash;
+use crate::store::hash_index::Hash;
 
 /// One in this many keys is in the sample.
 pub(super) const ONE_IN: usize = 32;

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::Path};
 use proptest::prelude::*;
 
 use super::*;
-use crate::runtime::store::{StoreResources, row_key};
+use crate::store::{StoreResources, row_key};
 
 #[derive(Debug, Clone, PartialEq)]
 struct Text(Vec<u8>);

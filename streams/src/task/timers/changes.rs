@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, btree_map::Entry};
 
 use super::{Timer, parse, row_key};
-use crate::runtime::store::rows::{ROW_BYTES, Rows};
+use crate::store::rows::{ROW_BYTES, Rows};
 
 /// When due timers are sorted, timers that become due within this time are sorted as well. So the unsorted list is
 /// searched at most once per second.

@@ -1,4 +1,4 @@
-//! Durable timers. Each timer is part of a value in the store (see [`crate::runtime::task::processor::Value::timer_ms`]), so it
+//! Durable timers. Each timer is part of a value in the store (see [`super::processor::Value::timer_ms`]), so it
 //! survives crashes and moves to other instances.
 //!
 //! Each store has an index of its timers. The key of an index row is the due time (big-endian, so that rows sort by
@@ -10,16 +10,13 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use changes::TimerChanges;
 use itertools::Itertools as _;
+use ranges::KeyRange;
 use smallvec::SmallVec;
 
-use changes::TimerChanges;
-use ranges::KeyRange;
-
-use crate::runtime::{
-    store::{self, OBJECT, Store, StoreError, TIMER, keys::NAMED, rows::Rows},
-    task::epoch::TaskEpoch,
-};
+use super::epoch::TaskEpoch;
+use crate::store::{self, OBJECT, Store, StoreError, TIMER, keys::NAMED, rows::Rows};
 
 mod changes;
 pub(crate) mod ranges;
@@ -41,7 +38,7 @@ pub type TimerOf = fn(&[u8]) -> Option<i64>;
 
 /// The timer in the row with this key. The rows of named stores have none.
 #[inline]
-pub(crate) fn of_row(timer_of: TimerOf, key: &[u8], row: Option<&[u8]>) -> Option<i64> {
+pub fn of_row(timer_of: TimerOf, key: &[u8], row: Option<&[u8]>) -> Option<i64> {
     row.filter(|_| !key.starts_with(NAMED)).and_then(timer_of)
 }
 
@@ -79,7 +76,7 @@ impl Timers {
     }
 
     /// Sets a timer. `key` must be UTF-8. When the event has been handled, the value of `key` must report this timer
-    /// ([`Value::timer_ms`](crate::runtime::task::processor::Value::timer_ms)); otherwise the timer is lost when the store is
+    /// ([`Value::timer_ms`](super::processor::Value::timer_ms)); otherwise the timer is lost when the store is
     /// restored.
     pub fn set(&mut self, key: &[u8], due_ms: i64) {
         self.changes.may_repeat = true;
@@ -87,7 +84,7 @@ impl Timers {
     }
 
     /// Like [`Self::set`], for a timer that is not set at present. It needs no row if it fires in this epoch.
-    pub(crate) fn add(&mut self, key: &[u8], due_ms: i64) {
+    pub fn add(&mut self, key: &[u8], due_ms: i64) {
         let due_ms = sortable(due_ms);
         self.expect(due_ms, key);
         self.changes.put(due_ms, key, true);
@@ -154,7 +151,7 @@ impl Timers {
 
     /// May a timer be due at `now_ms`?
     #[inline]
-    pub(crate) fn is_due(&self, now_ms: i64) -> bool {
+    pub fn is_due(&self, now_ms: i64) -> bool {
         // The end of all times stands for no timer.
         self.next_due_ms() <= now_ms.min(i64::MAX - 1)
     }
@@ -268,7 +265,7 @@ fn sortable(due_ms: i64) -> i64 {
 }
 
 /// Key of the index row of a timer.
-pub(crate) fn row_key(due_ms: i64, key: &[u8]) -> RowKey {
+pub fn row_key(due_ms: i64, key: &[u8]) -> RowKey {
     let due = sortable(due_ms).to_be_bytes();
     let mut row = [0; INLINE_BYTES];
     let len = 1 + due.len() + key.len();

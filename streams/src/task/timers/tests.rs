@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use ranges::RangeBuilder;
 
 use super::*;
-use crate::runtime::store::{StoreResources, rows::Row};
+use crate::store::{StoreResources, rows::Row};
 
 fn store() -> Arc<Store> {
     let shared = StoreResources::in_memory().unwrap();

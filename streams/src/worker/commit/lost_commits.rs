@@ -27,7 +27,7 @@ use super::{
     CALL_TIMEOUT, COMMIT_CALL, Committer, ErrorAction, output_offsets::OutputOffsets,
     rounds::goes_on,
 };
-use crate::runtime::{
+use crate::{
     kafka::{
         offsets::{self, kafka_partition},
         produce::KeyValue,
@@ -425,7 +425,7 @@ mod tests {
     use std::sync::Weak;
 
     use super::*;
-    use crate::runtime::store::rows::Rows;
+    use crate::store::rows::Rows;
 
     const PARTITION: u32 = 3;
 

@@ -26,18 +26,16 @@ use rdkafka::{
     producer::Producer as _,
 };
 
+use super::watchdog::Pulse;
 use crate::{
-    metrics::{COMMIT_SECONDS, COMMITS},
-    runtime::{
-        kafka::{
-            offsets::kafka_partition,
-            produce::{BatchProducer, TopicIndex},
-            transactional::abort_hanging,
-        },
-        store::StoreError,
-        task::epoch::{Epoch, TaskEpoch},
-        worker::watchdog::Pulse,
+    kafka::{
+        offsets::kafka_partition,
+        produce::{BatchProducer, TopicIndex},
+        transactional::abort_hanging,
     },
+    metrics::{COMMIT_SECONDS, COMMITS},
+    store::StoreError,
+    task::epoch::{Epoch, TaskEpoch},
 };
 
 mod barrier;
@@ -46,7 +44,7 @@ mod lost_commits;
 mod output_offsets;
 mod rounds;
 
-pub use crate::runtime::kafka::transactional::{claim_id, is_refused, transactional};
+pub use crate::kafka::transactional::{claim_id, is_refused, transactional};
 pub use barrier::{CommitBarrier, CommitSignal};
 pub use errors::{ErrorAction, classify, classify_flags, undelivered};
 use errors::{RefusedEpochs, describe};
@@ -65,7 +63,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub const HUNG_CALL_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The committer gives up its producer if none of its records is delivered while brokers accept this number of
-/// heartbeats of the instance (see [`crate::runtime::membership::link::HEARTBEAT_INTERVAL`]). Otherwise, librdkafka would retry
+/// heartbeats of the instance (see [`crate::membership::link::HEARTBEAT_INTERVAL`]). Otherwise, librdkafka would retry
 /// until the transaction times out, for example after a broker was suspended for some seconds.
 const ANSWERS_WITHOUT_DELIVERY: u64 = 40;
 
@@ -77,7 +75,7 @@ const DISTANT: Duration = Duration::from_millis(15);
 pub enum CommitRequest {
     /// Commit this epoch.
     Commit(Epoch),
-    /// Abort transactions that were left open on this partition (see [`crate::runtime::kafka::transactional::abort_hanging`]).
+    /// Abort transactions that were left open on this partition (see [`crate::kafka::transactional::abort_hanging`]).
     AbortHanging(u32),
     /// Publish the last outputs of a partition again if they are missing.
     RestoreOutputs {

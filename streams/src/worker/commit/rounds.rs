@@ -10,7 +10,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 use rdkafka::error::KafkaError;
 
 use super::{CommitterSettings, ErrorAction, OutputTopics, classify};
-use crate::runtime::{
+use crate::{
     kafka::{
         offsets::kafka_partition,
         produce::{BatchProducer, PinnedRecords as _},
@@ -150,7 +150,7 @@ fn refused(error: KafkaError) -> (ErrorAction, String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::{store::rows::Rows, task::epoch::Outputs};
+    use crate::{store::rows::Rows, task::epoch::Outputs};
 
     #[test]
     fn rounds_grow_with_the_distance() {

@@ -15,7 +15,7 @@ use rdkafka::{
 };
 
 use super::*;
-use crate::runtime::{
+use crate::{
     store::{OBJECT, Store, StoreResources, row_key, rows::Rows},
     task::epoch::Outputs,
 };

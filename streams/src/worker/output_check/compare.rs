@@ -11,7 +11,7 @@ use common::{avro::wire, kafka::bookmark::Bookmark};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::sorter::{Entry, EntrySorter};
-use crate::runtime::{
+use crate::{
     store::{OBJECT, Store},
     task::published::{Difference, Fingerprints, NO_OUTPUT},
 };
@@ -312,7 +312,7 @@ fn scan(store: &Weak<Store>, mut visit: impl FnMut(&[u8], &[u8])) -> Result<()> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::store::StoreResources;
+    use crate::store::StoreResources;
 
     /// Records such as `a1`, with a key and a value of one character each. Those after `|` arrive after the first look.
     struct Log(Vec<&'static [u8]>, usize);

@@ -19,18 +19,16 @@ use rdkafka::{ClientConfig, Offset};
 
 use super::{RunningTask, WorkerSettings, commit::LastOutputs, now_ms};
 use crate::{
+    kafka::offsets::{self, kafka_partition},
     metrics::OUTPUTS_REPAIRED,
-    runtime::{
-        kafka::offsets::{self, kafka_partition},
-        store::{Store, memory::MemoryPool},
-        task::{
-            clock::MAX_GAP_MS,
-            hooks::TaskProcessor,
-            processor::Failure,
-            published::{Difference, Fingerprints, OutputMark},
-        },
-        threads::spawn_thread,
+    store::{Store, memory::MemoryPool},
+    task::{
+        clock::MAX_GAP_MS,
+        hooks::TaskProcessor,
+        processor::Failure,
+        published::{Difference, Fingerprints, OutputMark},
     },
+    threads::spawn_thread,
 };
 
 mod compare;

@@ -4,7 +4,7 @@ use std::{fs::File, io};
 
 use serde::{Deserialize, Serialize};
 
-use crate::runtime::store::sorted_runs::{Run, SortedRuns};
+use crate::store::sorted_runs::{Run, SortedRuns};
 
 /// The most bytes that an [`Entry`] takes in a run.
 const ENTRY_BYTES: usize = 27;

@@ -13,7 +13,7 @@ use rdkafka::{
 };
 
 use super::compare::{OutputLog, VisitRecord};
-use crate::runtime::kafka::{
+use crate::kafka::{
     fetch,
     offsets::{self, kafka_partition},
 };

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use e2e::{Application, until};
-use engine::runtime::store::memory::MIN_MIB;
+use streams::store::memory::MIN_MIB;
 
 use super::waiting::all_committed;
 use crate::input::{Sender, Shape};

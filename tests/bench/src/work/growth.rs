@@ -5,7 +5,7 @@
 //! memory. All objects exist before the measurement begins.
 
 use anyhow::Result;
-use engine::runtime::store::memory::MIN_MIB;
+use streams::store::memory::MIN_MIB;
 
 use super::drain::Plan;
 use crate::load::{Load, Order};

@@ -28,7 +28,7 @@ fn report(
         object_id: object_id.to_owned(),
         agent_id: agent_id.to_owned(),
         verdict,
-        observed_at_ms: engine::runtime::worker::now_ms(),
+        observed_at_ms: streams::worker::now_ms(),
         sequence,
         attack_kind: Some("http-flood".to_owned()),
         requests_per_second: Some(900.0),

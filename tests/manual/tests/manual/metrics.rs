@@ -14,7 +14,7 @@ fn rows(metrics: &[Metric]) -> String {
 
 #[test]
 fn the_reference_has_the_metrics_of_the_programs() {
-    let service = [state_service::metrics::METRICS, engine::metrics::METRICS].concat();
+    let service = [state_service::metrics::METRICS, streams::metrics::METRICS].concat();
     let notifier = notifier::metrics::METRICS;
     let page = format!(
         "<!-- Generated from the code by `UPDATE_EXPECT=1 cargo test --workspace --test manual`. Do not edit. -->

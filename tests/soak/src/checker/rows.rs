@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use common::schema::{SiteAttackVerdict, Verdict as _, Vote};
-use engine::voting::object::{AgentVote, StoredCheck, StoredObject};
+use voting::object::{AgentVote, StoredCheck, StoredObject};
 
 use super::{Class, Finding, changelog::Value};
 use crate::model::{Heard, Object, leading};

@@ -6,8 +6,8 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use engine::voting::object::StoredObject;
 use rocksdb::{DB, Direction, IteratorMode, Options};
+use voting::object::StoredObject;
 
 use super::{
     Class, Finding,

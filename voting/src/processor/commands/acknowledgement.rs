@@ -1,15 +1,13 @@
 //! Sets and ends the acknowledgement of an object.
 
 use common::schema::{Acknowledgement, Action, Cause, ClearAcknowledgement, SetAcknowledgement};
+use streams::task::processor::{Failure, Reason, Rejected};
 
 use super::{Apply, Target, admission::check_end, author::Author};
 use crate::{
-    runtime::task::processor::{Failure, Reason, Rejected},
-    voting::{
-        object::Object,
-        processor::{findings::Findings, view},
-        scenario::Scenario,
-    },
+    object::Object,
+    processor::{findings::Findings, view},
+    scenario::Scenario,
 };
 
 impl Apply for SetAcknowledgement {

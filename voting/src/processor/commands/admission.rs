@@ -1,20 +1,18 @@
 //! The checks that commands have in common.
 
 use common::{kafka::signature::Signature, process::time::other_unit, schema::Capability};
+use streams::task::processor::{
+    Context, EARLIER_RELEASE, Failure, Reason, Record, Rejected, TaskRequest,
+};
 
 use super::Scope;
 use crate::{
-    runtime::task::processor::{
-        Context, EARLIER_RELEASE, Failure, Reason, Record, Rejected, TaskRequest,
+    object::{MAX_COMMAND_BYTES, Object},
+    processor::{
+        ScenarioProcessor,
+        keys::{is_for_another_key, same_key},
     },
-    voting::{
-        object::{MAX_COMMAND_BYTES, Object},
-        processor::{
-            ScenarioProcessor,
-            keys::{is_for_another_key, same_key},
-        },
-        scenario::Scenario,
-    },
+    scenario::Scenario,
 };
 
 /// Checks whether a command may be applied now. `key` is the one in its value. Returns `false` if the record

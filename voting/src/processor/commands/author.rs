@@ -2,18 +2,16 @@
 //! whom the command names.
 
 use common::schema::{Action, ActionKind, IncidentAction, Undo, incident::shortened};
+use streams::task::processor::{Failure, Reason, Rejected};
 
 use super::Target;
 use crate::{
-    runtime::task::processor::{Failure, Reason, Rejected},
-    voting::{
-        object::{
-            Object,
-            history::{HistoryCommand, TransitionHistory},
-        },
-        processor::update::ObjectUpdate,
-        scenario::Scenario,
+    object::{
+        Object,
+        history::{HistoryCommand, TransitionHistory},
     },
+    processor::update::ObjectUpdate,
+    scenario::Scenario,
 };
 
 /// The note of an undo in the history of an object.

@@ -1,12 +1,10 @@
 //! Deletes an object.
 
 use common::schema::{DeleteObject, Event};
+use streams::task::processor::Failure;
 
 use super::{Apply, Target};
-use crate::{
-    runtime::task::processor::Failure,
-    voting::{object::early::EarlyReports, scenario::Scenario},
-};
+use crate::{object::early::EarlyReports, scenario::Scenario};
 
 impl Apply for DeleteObject {
     fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {

@@ -5,15 +5,13 @@ use common::{
     schema::{self, COMMAND_SCHEMAS, Command, Undo},
 };
 use serde::de::{DeserializeOwned, IgnoredAny};
+use streams::task::{
+    objects::Objects,
+    processor::{Context, Failure, Reason, Record, Rejected},
+};
 
 use super::{ScenarioProcessor, update::ObjectUpdate};
-use crate::{
-    runtime::task::{
-        objects::Objects,
-        processor::{Context, Failure, Reason, Record, Rejected},
-    },
-    voting::{object::Object, scenario::Scenario},
-};
+use crate::{object::Object, scenario::Scenario};
 
 mod acknowledgement;
 mod admission;

@@ -1,9 +1,10 @@
 //! Begins and ends the mute of an agent.
 
 use common::schema::{MuteAgent, UnmuteAgent};
+use streams::task::processor::Failure;
 
 use super::{Apply, Scope, Target, admission::check_end};
-use crate::{runtime::task::processor::Failure, voting::scenario::Scenario};
+use crate::scenario::Scenario;
 
 impl Apply for MuteAgent {
     const SCOPE: Scope = Scope::Partition;

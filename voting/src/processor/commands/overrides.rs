@@ -3,15 +3,13 @@
 use common::schema::{
     Action, ActionKind, Capability, Cause, ClearOverride, SetState, Severity, Verdict as _,
 };
+use streams::task::processor::{Failure, Reason, Rejected};
 
 use super::{Apply, Target, admission::check_end};
 use crate::{
-    runtime::task::processor::{Failure, Reason, Rejected},
-    voting::{
-        object::{Object, OverrideRow, verdict_index},
-        processor::findings::Findings,
-        scenario::Scenario,
-    },
+    object::{Object, OverrideRow, verdict_index},
+    processor::findings::Findings,
+    scenario::Scenario,
 };
 
 impl Apply for SetState {

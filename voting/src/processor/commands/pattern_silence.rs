@@ -1,12 +1,13 @@
 //! Sets, replaces and ends a silence for patterns.
 
 use common::schema::SetPatternSilence;
+use streams::task::processor::Failure;
 
 use super::{
     Apply, Scope, Target,
     admission::{check_end, check_unit},
 };
-use crate::{runtime::task::processor::Failure, voting::scenario::Scenario};
+use crate::scenario::Scenario;
 
 impl Apply for SetPatternSilence {
     const SCOPE: Scope = Scope::Partition;

@@ -1,12 +1,10 @@
 //! Sets and ends the silence of one object.
 
 use common::schema::{Action, Cause, ClearSilence, SetSilence, Silence};
+use streams::task::processor::Failure;
 
 use super::{Apply, Target, admission::check_end, author::Author};
-use crate::{
-    runtime::task::processor::Failure,
-    voting::{object::Object, processor::findings::Findings, scenario::Scenario},
-};
+use crate::{object::Object, processor::findings::Findings, scenario::Scenario};
 
 impl Apply for SetSilence {
     fn apply<S: Scenario>(self, mut target: Target<'_, '_, S>) -> Result<(), Failure> {

@@ -1,15 +1,13 @@
 //! Discards the vote of an agent about one object.
 
 use common::schema::{ActionKind, Cause, IncidentAction, WithdrawVote, incident::shortened};
+use streams::task::processor::{Failure, Reason, Rejected};
 
 use super::{Apply, Target, admission::check_end};
 use crate::{
-    runtime::task::processor::{Failure, Reason, Rejected},
-    voting::{
-        object::{Object, Withdrawal},
-        processor::findings::Findings,
-        scenario::Scenario,
-    },
+    object::{Object, Withdrawal},
+    processor::findings::Findings,
+    scenario::Scenario,
 };
 
 impl Apply for WithdrawVote {

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use common::avro::Schema;
 use serde::Deserialize;
-
-use crate::runtime::task::processor::Rejected;
+use streams::task::processor::Rejected;
 
 mod payload;
 

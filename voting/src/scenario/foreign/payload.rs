@@ -8,8 +8,7 @@ use common::{
 };
 use serde::Deserialize;
 use serde_json::value::RawValue;
-
-use crate::runtime::task::processor::{Reason, Rejected};
+use streams::task::processor::{Reason, Rejected};
 
 /// The content of a record.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use super::{Events, Window};
-use crate::voting::votes::{StoredValue, expiry};
+use crate::votes::{StoredValue, expiry};
 
 /// A report of this age, in ms, may come from an agent whose clock is behind. Its trouble must not end too early.
 pub(crate) const SUSPICIOUS_AGE_MS: Range<i64> = 60_000..15 * 60_000;

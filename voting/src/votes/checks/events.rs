@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Burst, Check, Validity, Window, window::newest_first};
-use crate::voting::votes::StoredValue;
+use crate::votes::StoredValue;
 
 /// Maximum length of [`Event::kind`], in bytes.
 const MAX_KIND_BYTES: usize = 100;

@@ -5,6 +5,7 @@ use std::{cmp::Reverse, num::NonZeroU32};
 use anyhow::Result;
 use common::schema::CheckFields;
 use engine::scenario::Scenario;
+use mappings::{MAX_OWN_LEVELS, PerSite, RequestRule};
 use serde::Serialize;
 
 use super::{
@@ -12,7 +13,6 @@ use super::{
     player::{FoundIncident, Player, Trial},
     thresholds::Thresholds,
 };
-use crate::hooks::{MAX_OWN_LEVELS, PerSite, RequestRule};
 
 const FACTOR: u64 = 3;
 /// Short scans, crawlers and the users of web applications reach lower numbers of requests within a minute.

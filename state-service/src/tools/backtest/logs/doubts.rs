@@ -1,12 +1,13 @@
 //! Finds signs that a log does not mean what it seems to, and says what to do about each.
 
+use mappings::LoggedEvent;
+
 use super::{
     files::LogFiles,
     levels::{DAY_MS, Peak, median},
     player::FoundIncident,
     votes::SortedVote,
 };
-use crate::hooks::LoggedEvent;
 
 /// Fewer lines than this show nothing.
 const MIN_LINES: u64 = 10;

@@ -8,10 +8,10 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
+use mappings::split::pattern::compile;
 use regex_automata::meta::Regex;
 
 use super::UNNAMED_SITE;
-use crate::hooks::split::pattern::compile;
 
 pub(super) struct LogFile {
     pub(super) path: PathBuf,

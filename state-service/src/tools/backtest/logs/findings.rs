@@ -15,7 +15,7 @@ use super::{
     player::{FoundIncident, Trial},
     thresholds::requests_at,
 };
-use crate::incidents::rule_set::RuleSet;
+use crate::objects::incidents::rule_set::RuleSet;
 
 #[derive(Debug, Serialize)]
 pub(in super::super) struct Findings {

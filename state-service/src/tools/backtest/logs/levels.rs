@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 
 use anyhow::{Result, ensure};
 use foldhash::HashMap;
+use mappings::LoggedEvent;
 use serde::Serialize;
 
 use super::{
@@ -15,7 +16,6 @@ use super::{
     whole_log::WholeLog,
     windows::{AttackerWindow, RequestWindow},
 };
-use crate::hooks::LoggedEvent;
 
 pub(super) const MINUTE_MS: i64 = 60_000;
 pub(super) const HOUR_MS: i64 = 3_600_000;

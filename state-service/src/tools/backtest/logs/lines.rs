@@ -2,13 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mappings::{Mapping, MonitorWarning};
 use serde::Serialize;
 
 use super::files::LogFiles;
-use crate::{
-    backtest::comparison::MAX_LISTED,
-    hooks::{Mapping, MonitorWarning},
-};
+use crate::tools::backtest::comparison::MAX_LISTED;
 
 /// Maximum length of the detail of an example, in bytes.
 const MAX_DETAIL_BYTES: usize = 200;

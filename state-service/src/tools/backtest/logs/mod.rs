@@ -13,12 +13,10 @@ use std::{
 use anyhow::{Error, Result, anyhow, ensure};
 use common::schema::CheckFields;
 use engine::scenario::Scenario;
+use mappings::{HookOptions, Hooks, Mapping, PerSite, RequestRule, parse_proxy};
 
 use super::ReplayFactory;
-use crate::{
-    hooks::{HookOptions, Hooks, Mapping, PerSite, RequestRule, parse_proxy},
-    incidents::rule_set::RuleSet,
-};
+use crate::objects::incidents::rule_set::RuleSet;
 
 mod advice;
 mod bursts;

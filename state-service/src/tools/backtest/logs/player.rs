@@ -4,11 +4,15 @@ use std::{borrow::Borrow, num::NonZeroU32, ops::Range};
 
 use anyhow::{Context as _, Result};
 use common::schema::Incident;
-use engine::{
-    runtime::kafka::fetch::SourceRecord, scenario::Scenario, voting::audit::replay::Replay,
-};
+use engine::scenario::Scenario;
 use foldhash::HashMap;
+use mappings::{
+    CHUNK_ITEMS, CountedRequests, Hooks, LoggedVote, REQUEST_WINDOW_MS, RequestRule, Vote,
+    reduce_by_time,
+};
 use serde::Serialize;
+use streams::kafka::fetch::SourceRecord;
+use voting::audit::replay::Replay;
 
 use super::{
     bursts::SiteBursts,
@@ -20,12 +24,8 @@ use super::{
     votes::{SortedVote, SortedVotes, Wanted},
 };
 use crate::{
-    backtest::{ReplayFactory, sources::BlockingLookup},
-    hooks::{
-        CHUNK_ITEMS, CountedRequests, Hooks, LoggedVote, REQUEST_WINDOW_MS, RequestRule, Vote,
-        reduce_by_time,
-    },
-    objects::report::ReportEncoder,
+    objects::encoder::ReportEncoder,
+    tools::backtest::{ReplayFactory, sources::BlockingLookup},
 };
 
 /// If edges count together, the further ones share the name of the last. A folder can have thousands of files, which an

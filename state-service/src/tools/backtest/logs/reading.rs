@@ -17,6 +17,10 @@ use std::{
 use anyhow::{Context as _, Result};
 use common::process::{text, time::now_ms};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use mappings::{
+    EventTiming, HookOptions, HookRequest, Hooks, LogLine, Mapping, NoVote, Vote,
+    split::chunks::{CHUNK_BYTES, Chunk, Chunks, count_lines},
+};
 use parking_lot::Mutex;
 
 use super::{
@@ -25,10 +29,6 @@ use super::{
     levels::DAY_MS,
     lines::{LineCounts, Outcome, Place},
     votes::{SortedVotes, VoteBatch, VoteSorter},
-};
-use crate::hooks::{
-    EventTiming, HookOptions, HookRequest, Hooks, LogLine, Mapping, NoVote, Vote,
-    split::chunks::{CHUNK_BYTES, Chunk, Chunks, count_lines},
 };
 
 /// The beginning of the year 1990, in ms.
@@ -174,7 +174,7 @@ fn cut_files(files: &LogFiles, to_threads: SyncSender<Job>) -> Result<Vec<String
     Ok(gaps)
 }
 
-pub(in crate::backtest) fn open(
+pub(in crate::tools::backtest) fn open(
     path: &Path,
     progress: &ProgressBar,
 ) -> io::Result<impl Read + use<>> {

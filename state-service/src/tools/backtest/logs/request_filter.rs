@@ -1,9 +1,9 @@
 //! Decides which requests count towards the threshold of a trial, as a hook would.
 
 use foldhash::HashMap;
+use mappings::{BusyClients, CountedRequests, LoggedVote, RequestRule, SenderLoad};
 
 use super::levels::Levels;
-use crate::hooks::{BusyClients, CountedRequests, LoggedVote, RequestRule, SenderLoad};
 
 /// It must see all requests of a site, the oldest first.
 pub(super) struct RequestFilter<'f> {

@@ -3,8 +3,8 @@
 use std::{io, ops::Range};
 
 use anyhow::{Context as _, Result};
-use engine::runtime::store::sorted_runs::{Run, SortedRuns};
 use serde::{Serialize, de::DeserializeOwned};
+use streams::store::sorted_runs::{Run, SortedRuns};
 
 /// Records in memory, in any order. Each is a key and its bytes.
 pub(super) struct Records<K> {

@@ -3,15 +3,13 @@
 use std::num::NonZeroU32;
 
 use common::schema::CheckFields;
+use mappings::{CountedRequests, PerSite, RequestRule, RequestThreshold};
 
 use super::{
     levels::{Levels, Peak},
     lines::{LineCounts, Source},
 };
-use crate::{
-    backtest::comparison::MAX_LISTED,
-    hooks::{CountedRequests, PerSite, RequestRule, RequestThreshold},
-};
+use crate::tools::backtest::comparison::MAX_LISTED;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Thresholds {

@@ -8,6 +8,7 @@ use common::schema::{
     events::{BEHIND_PROXY, ClientCounts},
 };
 use foldhash::HashMap;
+use mappings::{LoggedEvent, RequestRule};
 use serde::Serialize;
 
 use super::{
@@ -18,7 +19,6 @@ use super::{
     votes::{SortedVote, SortedVotes, Wanted},
     windows::RequestWindow,
 };
-use crate::hooks::{LoggedEvent, RequestRule};
 
 /// The number of paths, statuses and rules that are named, and of clients that can stand out.
 const NAMED: usize = 3;

@@ -1,12 +1,12 @@
 //! The votes of all lines, in an order that does not depend on how the lines were dealt to files.
 
 use anyhow::Result;
-use engine::runtime::store::sorted_runs::SortedRuns;
+use mappings::{LoggedEvent, LoggedVote, RequestThreshold, Vote};
 use serde::{Deserialize, Serialize};
+use streams::store::sorted_runs::SortedRuns;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::sorted_file::{Records, Sorter};
-use crate::hooks::{LoggedEvent, LoggedVote, RequestThreshold, Vote};
 
 /// This many bytes of votes are sorted in memory.
 const RUN_BYTES: usize = 4 << 20;

@@ -1,9 +1,9 @@
 //! Finds what makes up a large part of the whole log, even if it never reaches a threshold.
 
 use common::schema::events::with_share;
+use mappings::LoggedEvent;
 
 use super::{counters::Frequent, player::FoundIncident};
-use crate::hooks::LoggedEvent;
 
 /// Something stands out with this many requests, if they are at least this part of those outside of incidents.
 const MIN_REQUESTS: u64 = 500;

@@ -3,8 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use foldhash::HashMap;
-
-use crate::hooks::REQUEST_WINDOW_MS;
+use mappings::REQUEST_WINDOW_MS;
 
 #[derive(Default)]
 pub(super) struct AttackerWindow {

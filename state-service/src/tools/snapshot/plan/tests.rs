@@ -1,4 +1,4 @@
-use engine::runtime::task::replay::ReplayEnd;
+use streams::task::replay::ReplayEnd;
 
 use super::{ReplacementRequest::Reset, *};
 

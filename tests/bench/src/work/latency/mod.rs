@@ -16,8 +16,9 @@ use common::{
     kafka::topics::TopicNames,
     schema::{SiteAttackReport, SiteAttackVerdict},
 };
-use engine::runtime::kafka::fetch::{Fetched, Fetcher};
 use parking_lot::Mutex;
+use producer::Producer;
+use streams::kafka::fetch::{Fetched, Fetcher};
 
 use super::waiting::broker_is_warm;
 use crate::input::{self, Shape};
@@ -27,8 +28,6 @@ use crate::results::Values;
 use crate::run::Run;
 use crate::systems::Variant;
 use crate::topic;
-
-use producer::Producer;
 
 mod producer;
 

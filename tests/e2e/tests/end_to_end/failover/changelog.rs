@@ -10,10 +10,10 @@ use common::schema::{ObjectState, SiteAttackVerdict::UnderAttack};
 use e2e::api::{Cluster, Set};
 use e2e::topics::Record;
 use e2e::{Application, TIMEOUT, run_test, run_test_with, until};
-use engine::runtime::worker::commit::{MissingRecord, missing};
 use rdkafka::admin::AdminOptions;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
+use streams::worker::commit::{MissingRecord, missing};
 use test_servers::{Kafka, KafkaOptions};
 
 use crate::failover::stores::{CALL, FLAGS, fill, states, stores};

@@ -72,7 +72,7 @@ async fn healed(app: &Application, a: &Service, from: usize) -> Result<Vec<Strin
 #[tokio::test(flavor = "multi_thread")]
 async fn the_states_topic_gets_exactly_what_it_has_lost() -> Result<()> {
     run_test("lost-states", async |app| {
-        let log = ("log", "info,engine::runtime::worker::output_check=debug");
+        let log = ("log", "info,streams::worker::output_check=debug");
         let mut a = app.state_service("a", &[&FLAGS[..], &[log]].concat())?;
         let states = app.names().states;
         a.ready().await?;

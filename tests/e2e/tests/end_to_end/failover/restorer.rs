@@ -12,7 +12,10 @@ use common::kafka::{
     topics::{self, TopicSpec},
 };
 use e2e::{Application, TIMEOUT, run_test, until};
-use engine::runtime::{
+use rdkafka::admin::{AdminClient, AdminOptions};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
+use rdkafka::{ClientConfig, Offset, TopicPartitionList};
+use streams::{
     restore::{
         self, RestoreJob, RestorePhase, RestoreProgress, RestoreResult, RestorerSettings,
         StoresProgress,
@@ -20,9 +23,6 @@ use engine::runtime::{
     store::{Store, StoreResources, memory::MemoryPool},
     worker::watchdog::Pulse,
 };
-use rdkafka::admin::{AdminClient, AdminOptions};
-use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
-use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 
 const CALL: Duration = Duration::from_secs(20);
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -266,7 +266,7 @@ async fn a_store_of_another_changelog_is_set_aside() -> Result<()> {
         let shared = StoreResources::on_disk(1 << 20);
         let store = Store::open(&shared, &folder, app.id(), 0)?;
         store.apply([(&b"ostranger"[..], Some(&b"?"[..]))], 5000, None)?;
-        store.complete_at(engine::runtime::worker::now_ms());
+        store.complete_at(streams::worker::now_ms());
         store.flush()?;
         drop(store);
         let restorer = Restorer::start(app)?;

@@ -6,7 +6,7 @@ use common::{
     schema::SiteAttackVerdict::{Clear, UnderAttack},
 };
 use e2e::{Api, Application, Service, TIMEOUT, api::Cluster, run_test, until};
-use engine::runtime::store::{OBJECT, Store, StoreResources, row_key};
+use streams::store::{OBJECT, Store, StoreResources, row_key};
 
 use crate::report;
 
@@ -125,7 +125,7 @@ async fn a_standby_that_differs_from_its_active_is_rebuilt() -> Result<()> {
             // Change the digest too, so that the store itself looks consistent.
             let digest = store.known_digest()?.context("a digest")?;
             let row = b"nobody wrote this";
-            let with = digest.wrapping_add(engine::runtime::store::digest::of_row(&intruder, row));
+            let with = digest.wrapping_add(streams::store::digest::of_row(&intruder, row));
             store.apply([(&*intruder, Some(&row[..]))], position, Some(with))?;
             store.flush()?;
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use common::kafka::KafkaArgs;
 use e2e::{TIMEOUT, run_test};
-use engine::runtime::kafka::fetch::{Fetched, Fetcher};
+use streams::kafka::fetch::{Fetched, Fetcher};
 
 const REPORTS: u64 = 400_000;
 

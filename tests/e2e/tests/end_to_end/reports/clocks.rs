@@ -59,7 +59,7 @@ async fn an_agent_whose_clock_jumps_is_believed_again() -> Result<()> {
         let mut agent = Agent {
             topics: &topics,
             api: &api,
-            began_ms: engine::runtime::worker::now_ms(),
+            began_ms: streams::worker::now_ms(),
             sequence: 0,
         };
         let attacked = |version| ("UNDER_ATTACK".to_owned(), version);

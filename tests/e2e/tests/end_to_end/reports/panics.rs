@@ -5,11 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Result, anyhow, ensure};
 use common::process::{config::try_parse, shutdown::Shutdown};
 use e2e::{Application, TIMEOUT, Topics, run_test, until};
-use engine::{
-    runtime::worker::now_ms,
-    scenario::{Decision, Opinion, Scenario, majority},
-};
+use engine::scenario::{Decision, Opinion, Scenario, majority};
 use my_scenario::{MyScenario, Report, Rules, State};
+use streams::worker::now_ms;
 
 /// Like the scenario of the template, but panics when it must decide that an object is broken, and at the first object
 /// whose votes have expired.

@@ -9,7 +9,7 @@ use std::{
 use common::{process::text::printable, schema::events::with_share};
 
 use super::{amount, date, estimate};
-use crate::{
+use crate::tools::{
     backtest::{
         comparison::shown,
         logs::{

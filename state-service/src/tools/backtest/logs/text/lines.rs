@@ -4,7 +4,7 @@ use std::fmt::{self, Formatter};
 
 use common::process::text::printable;
 
-use crate::backtest::logs::{findings::Findings, lines::Outcome};
+use crate::tools::backtest::logs::{findings::Findings, lines::Outcome};
 
 pub(super) fn write(f: &mut Formatter<'_>, findings: &Findings) -> fmt::Result {
     let total = findings.total().to_string();

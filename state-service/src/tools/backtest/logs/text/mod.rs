@@ -5,7 +5,7 @@ use std::fmt::{self, Formatter};
 use common::process::text::printable;
 
 use super::{counters::EXACT_BELOW, findings::Findings, lines::Outcome};
-use crate::{backtest::comparison::MAX_LISTED, offline::time};
+use crate::tools::{backtest::comparison::MAX_LISTED, offline::time};
 
 mod answer;
 mod lines;

@@ -5,7 +5,7 @@ use std::fmt::{self, Formatter};
 use common::process::text::printable;
 
 use super::amount;
-use crate::backtest::logs::{advice::Advice, findings::Findings};
+use crate::tools::backtest::logs::{advice::Advice, findings::Findings};
 
 pub(super) fn write(f: &mut Formatter<'_>, findings: &Findings) -> fmt::Result {
     let Some(advice) = &findings.advice else {

@@ -8,7 +8,7 @@ use std::{
 use common::process::text::printable;
 
 use super::{amount, date, estimate};
-use crate::backtest::logs::{
+use crate::tools::backtest::logs::{
     advice::Advice,
     findings::Findings,
     levels::{DAY_MS, HOUR_MS, Peak, PeriodPeak},
