@@ -14,6 +14,7 @@ use std::{
     },
 };
 
+use apache_avro::error::Details;
 use parking_lot::Mutex;
 use serde::{
     Deserialize, Serialize,
@@ -136,7 +137,7 @@ impl Schema {
         let schema = standalone(text, referenced)?;
         let types = Arc::new(Types::parse(&schema, &[])?);
         let plain = plain::simplified(&schema, kept);
-        let avro = apache_avro::Schema::parse(&plain).map_err(unusable)?;
+        let avro = apache_avro::Schema::parse(plain).map_err(unusable)?;
         let units = match types.has_units() {
             true => Some(Form::of(types.schema_of(types.root())?.to_string())),
             false => None,
@@ -249,7 +250,8 @@ impl Schema {
         Ok(datum)
     }
 
-    /// A whole datum as JSON. Bytes become lists of numbers.
+    /// A whole datum as JSON. Bytes become lists of numbers. A datum that is too deep for `apache-avro`, which stops at 32
+    /// levels, is converted like [`Self::to_json_text`].
     ///
     /// # Errors
     /// The bytes are not a datum of this schema.
@@ -258,7 +260,13 @@ impl Schema {
         self.check_size(datum)?;
         let reader = apache_avro::reader::datum::GenericDatumReader::builder(&self.avro).build();
         let value = reader.and_then(|reader| reader.read_value(&mut &*datum));
-        value.and_then(Value::try_from).map_err(unresolvable)
+        match value.and_then(Value::try_from) {
+            // A higher limit would overflow the stack of a debug build, in which the library takes over 32 KiB for each level.
+            Err(error) if matches!(error.details(), Details::DecodeRecursionLimit { .. }) => {
+                serde_json::from_str(&self.to_json_text(datum)?).map_err(unresolvable)
+            }
+            json => json.map_err(unresolvable),
+        }
     }
 
     /// The fields of a record that are strings, numbers, booleans, enums or null, as JSON. Other fields are left out.

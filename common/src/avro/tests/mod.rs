@@ -436,6 +436,19 @@ fn linked_list() -> Value {
 }
 
 #[test]
+fn the_deepest_datum_that_can_be_read_converts_to_json() {
+    let schema = Schema::parse(1, &linked_list().to_string()).unwrap();
+    let list = |links| [vec![2; links], vec![0]].concat();
+    let read = |links| schema.read::<Value>(&list(links));
+    let deepest = (0..).take_while(|links| read(*links).is_ok()).last();
+    let deepest = deepest.unwrap();
+    assert!(deepest >= 30, "{deepest}");
+    let expected = (0..=deepest).fold(Value::Null, |next, _| json!({"next": next}));
+    assert_eq!(schema.to_json(&list(deepest)), Ok(expected));
+    assert!(schema.to_json(&list(2 * deepest)).is_err());
+}
+
+#[test]
 fn fields_that_the_reader_lacks_are_skipped_unchecked() {
     let decimal = |scale: u32| json!({"type": "bytes", "logicalType": "decimal", "precision": 65, "scale": scale});
     let array = |items: Value| json!({"type": "array", "items": items});

@@ -182,7 +182,7 @@ fn read_as_release_0_9(id: u32, schema: &str, record: &impl Serialize) -> Value 
     ));
     let all: Vec<Value> = serde_json::from_str(&all.unwrap()).unwrap();
     let entry = all.iter().find(|entry| entry["ids"][0] == id).unwrap();
-    let old = apache_avro::Schema::parse(&entry["schema"]).unwrap();
+    let old = apache_avro::Schema::parse(entry["schema"].clone()).unwrap();
     let new = apache_avro::Schema::parse_str(schema).unwrap();
     let value = Encoder::new(Schema::parse(1, schema).unwrap().into())
         .encode(record)
