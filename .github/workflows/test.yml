@@ -30,9 +30,9 @@ jobs:
       - uses: actions/setup-node@v6
         with:
           node-version-file: state-service/package.json
-      - uses: actions/setup-python@v6
-        with:
-          python-version-file: .python-version
+      # actions/setup-python has no builds for Debian. uv installs the version in .python-version.
+      - uses: astral-sh/setup-uv@v10.4.2
+      - run: uv python install && dirname "$(uv python find --managed-python)" >>"$GITHUB_PATH"
       - run: make --keep-going test test-operations
 
   area:
@@ -54,9 +54,9 @@ jobs:
       - uses: actions/setup-node@v6
         with:
           node-version-file: state-service/package.json
-      - uses: actions/setup-python@v6
-        with:
-          python-version-file: .python-version
+      # actions/setup-python has no builds for Debian. uv installs the version in .python-version.
+      - uses: astral-sh/setup-uv@v10.4.2
+      - run: uv python install && dirname "$(uv python find --managed-python)" >>"$GITHUB_PATH"
       - uses: actions/setup-java@v5
         with:
           distribution: temurin
