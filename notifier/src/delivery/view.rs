@@ -18,6 +18,7 @@ use self::{fields::FieldsData, findings::FindingData};
 use crate::{
     config::Config,
     policy::{
+        conditions::About,
         notice::{Notice, NoticeItem},
         subject::Subject,
     },
@@ -27,8 +28,7 @@ use crate::{
 mod agent;
 mod fields;
 mod findings;
-mod outage;
-mod warning;
+mod watchdog;
 
 /// Maximum number of characters of a text from outside.
 const MAX_TEXT_CHARS: usize = 200;
@@ -496,7 +496,7 @@ pub(super) fn link(config: &Config, item: &NoticeItem) -> Option<String> {
     let base = config.page_url()?;
     let agents = format!("{}/#/agents", base.trim_end_matches('/'));
     Some(match &item.subject {
-        Subject::Warning(warning) if warning.cause.kind.is_about_agent() => agents,
+        Subject::Warning(warning) if warning.cause.condition().about == About::Agent => agents,
         Subject::Agent(_) => agents,
         Subject::Outage(_) | Subject::Warning(_) => base,
         Subject::Object => page_of(&base, &hide_queries(&item.state.object_id)),
@@ -568,8 +568,8 @@ fn reason(item: &NoticeItem) -> &'static str {
 pub(super) fn sentences(item: &NoticeItem, clock: &ZonedClock) -> Vec<String> {
     match &item.subject {
         Subject::Object => Vec::new(),
-        Subject::Outage(outage) => outage::sentences(outage, clock),
-        Subject::Warning(warning) => warning::sentences(warning, clock),
+        Subject::Outage(outage) => watchdog::outage_sentences(outage, clock),
+        Subject::Warning(warning) => watchdog::warning_sentences(warning, clock),
         Subject::Agent(agent) => agent::sentences(agent, item, clock),
     }
 }

@@ -5,7 +5,7 @@ use itertools::Itertools as _;
 
 use super::{Component, Health};
 use crate::{
-    policy::warning::{Finding, WarningKind},
+    policy::{conditions::WarningKind, warning::Finding},
     routing::{
         MAIL_SERVER,
         contact::{ContactPoint, RecipientKind},

@@ -29,10 +29,8 @@ use crate::{
     delivery::senders::Senders,
     health::{Component, LeaderLoad},
     policy::{
-        JournalRow, NotificationPolicy,
-        agents::AgentList,
-        notice::Notice,
-        warning::{Warning, WarningKind},
+        JournalRow, NotificationPolicy, agents::AgentList, conditions::WarningKind, notice::Notice,
+        warning::Warning,
     },
     routing::{contact::ContactPoint, routes::RoutesWatch},
 };

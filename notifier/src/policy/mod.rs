@@ -17,6 +17,7 @@
 //! | [`notice`] | What does the notice say? |
 //! | [`related`] | Which incidents of other applications does it name? |
 //! | [`reach`] | Which alarm has reached no recipient? |
+//! | [`conditions`] | Which outages and warnings are there, and what are their levels, delays and words? |
 //! | [`outage`] | When can alarms not get through, and who is told so? |
 //! | [`warning`] | When may something have been lost, although alarms get through? |
 //!
@@ -37,6 +38,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) mod agents;
 mod catch_up;
+pub(crate) mod conditions;
 pub(crate) mod incident;
 pub(crate) mod notice;
 mod objects;

@@ -2,11 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    agents::AgentStatus,
-    outage::{Outage, OutageScope},
-    warning::{Warning, WarningKind},
-};
+use super::{agents::AgentStatus, conditions::ConditionLevel, outage::Outage, warning::Warning};
 use crate::routing::RouteTarget;
 
 /// The subject of an incident. It is stored as the optional field `agent`. Outages and
@@ -61,15 +57,20 @@ impl Subject {
 
     /// What selects the routes of this subject, which is tracked under `id`.
     pub(crate) fn target<'a>(&'a self, id: &'a str) -> RouteTarget<'a> {
-        match self {
-            Self::Object => RouteTarget::Object(id, &[]),
-            Self::Agent(agent) => RouteTarget::Agent(&agent.agent_id),
-            Self::Outage(outage) if outage.scope == OutageScope::Disk => RouteTarget::Warning(None),
-            Self::Outage(outage) => RouteTarget::Outage(outage.scope.application_id()),
-            Self::Warning(warning) if warning.cause.kind == WarningKind::Undelivered => {
-                RouteTarget::Outage(Some(&warning.cause.application_id))
+        let (condition, application_id) = match self {
+            Self::Object => return RouteTarget::Object(id, &[]),
+            Self::Agent(agent) => return RouteTarget::Agent(&agent.agent_id),
+            Self::Outage(outage) => (outage.condition(), outage.scope.application_id()),
+            Self::Warning(warning) => (
+                warning.cause.condition(),
+                Some(warning.cause.application_id.as_str()),
+            ),
+        };
+        match condition.level {
+            ConditionLevel::Warning => RouteTarget::Warning(application_id),
+            ConditionLevel::Escalation | ConditionLevel::Outage(_) => {
+                RouteTarget::Outage(application_id)
             }
-            Self::Warning(warning) => RouteTarget::Warning(Some(&warning.cause.application_id)),
         }
     }
 }

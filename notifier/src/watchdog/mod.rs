@@ -2,7 +2,8 @@
 //! which do not ring, and stop the heartbeat only if they reach nobody.
 //!
 //! The watchdog runs beside the leader loops from the start of the process, and needs neither Kafka nor the schema
-//! registry. Its rules are in [`crate::policy::outage`] and [`crate::policy::warning`].
+//! registry. What it reports is the table in [`crate::policy::conditions`], and its rules are in [`crate::policy::outage`] and
+//! [`crate::policy::warning`].
 
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 

@@ -23,8 +23,9 @@ use crate::{
     config::{Config, millis},
     health::{Component, Health},
     policy::{
+        conditions::WarningKind,
         outage::{ApplicationProbe, Outage, OutageCause, ProbeFailure},
-        warning::{Finding, WarningKind},
+        warning::Finding,
     },
     routing::routes::RoutesWatch,
 };

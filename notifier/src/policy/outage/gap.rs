@@ -4,7 +4,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Outage, OutageCause, OutageDetector, OutageScope, ProbeFailure, ScopeHistory};
-use crate::policy::warning::{Warning, WarningCause, WarningKind};
+use crate::policy::{
+    conditions::WarningKind,
+    warning::{Warning, WarningCause},
+};
 
 /// A shorter pause of the process is never reported, even with a short `--outage-after`.
 const MIN_PAUSE_MS: i64 = 5_000;

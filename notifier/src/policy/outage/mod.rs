@@ -15,7 +15,10 @@ mod tracking;
 use gap::Gap;
 use planned::WorkPlan;
 
-use super::warning::{Finding, Warning, WarningProbe};
+use super::{
+    conditions::{self, Broken, Condition, ConditionLevel},
+    warning::{Finding, Warning, WarningProbe},
+};
 
 /// A longer time between two probes counts as this, because the clock has jumped or the process was suspended.
 const MAX_STEP_MS: i64 = 20_000;
@@ -50,6 +53,14 @@ impl OutageScope {
             Self::Kafka => "Kafka",
             Self::Application(id) => id,
             Self::Disk => "disk space",
+        }
+    }
+
+    /// The condition that `failure` is in this scope.
+    fn condition(&self, failure: &ProbeFailure) -> Condition {
+        match self {
+            Self::Kafka | Self::Application(_) => conditions::of_failure(failure),
+            Self::Disk => conditions::LOW_DISK_SPACE,
         }
     }
 }
@@ -104,30 +115,18 @@ impl ProbeFailure {
         }
     }
 
-    /// How much of the way of an alarm is broken. An outage that gets worse is a new message.
-    fn rank(&self) -> u8 {
-        match self.cause {
-            OutageCause::Unwatched | OutageCause::Removed => 0,
-            OutageCause::StatesUnreadable if self.is_undelivered => 1,
-            OutageCause::ServiceUnavailable if self.problem.is_some() => 2,
-            OutageCause::PartitionStuck { .. } => 3,
-            OutageCause::StatesUnreadable => 4,
-            OutageCause::ServiceUnavailable | OutageCause::KafkaUnreachable => 5,
-        }
+    fn level(&self) -> ConditionLevel {
+        conditions::of_failure(self).level
     }
 
     /// Does Kafka or the service not answer at all?
     fn is_stop(&self) -> bool {
-        let causes = [
-            OutageCause::KafkaUnreachable,
-            OutageCause::ServiceUnavailable,
-        ];
-        causes.contains(&self.cause) && self.problem.is_none()
+        self.level() == ConditionLevel::Outage(Broken::Everything)
     }
 
     /// Is it a stop, or is a partition not processed?
     fn is_down(&self) -> bool {
-        self.is_stop() || matches!(self.cause, OutageCause::PartitionStuck { .. })
+        self.is_stop() || self.level() == ConditionLevel::Outage(Broken::Partition)
     }
 }
 
@@ -204,6 +203,10 @@ impl Outage {
         }
     }
 
+    pub(crate) fn condition(&self) -> Condition {
+        self.scope.condition(&self.failure)
+    }
+
     pub(crate) fn is_open(&self) -> bool {
         self.ended_ms.is_none()
     }
@@ -257,7 +260,7 @@ struct Tick {
 }
 
 impl OutageDetector {
-    /// An outage begins after `after_ms` of failures, and ends after half of that time without one.
+    /// `after_ms` is the value of `--outage-after`, with which the delays of the [conditions] scale.
     pub(crate) fn new(after_ms: i64) -> Self {
         Self {
             after_ms,
@@ -441,26 +444,27 @@ impl ScopeHistory {
             return self.succeed(step_ms.unwrap_or(0), tick.now_ms);
         };
         self.fail(failure.cause, step_ms, tick.now_ms);
+        let wait_ms = scope.condition(failure).wait_ms(tick.after_ms);
         if is_planned {
             self.downtime_ms = 0;
         } else if self.open().is_some() {
-            self.follow_cause(failure, step_ms.unwrap_or(0), tick.after_ms);
-        } else if self.downtime_ms >= tick.after_ms {
+            self.follow_cause(failure, step_ms.unwrap_or(0), wait_ms);
+        } else if self.downtime_ms >= wait_ms {
             self.declare(scope.clone(), failure.clone());
         }
     }
 
     /// Gives the open outage another cause, once that has lasted as long as a new outage would need.
-    fn follow_cause(&mut self, failure: &ProbeFailure, step_ms: i64, after_ms: i64) {
+    fn follow_cause(&mut self, failure: &ProbeFailure, step_ms: i64, wait_ms: i64) {
         let Some(outage) = &mut self.latest else {
             return;
         };
-        if outage.failure.rank() == failure.rank() {
+        if outage.failure.level() == failure.level() {
             self.other_cause_ms = 0;
             return;
         }
         self.other_cause_ms += step_ms;
-        if self.other_cause_ms > after_ms {
+        if self.other_cause_ms > wait_ms {
             outage.failure = failure.clone();
             self.other_cause_ms = 0;
         }
@@ -500,8 +504,9 @@ impl ScopeHistory {
 
     fn end_if_stable(&mut self, after_ms: i64) {
         if let Some((since_ms, uptime_ms)) = self.recovery
-            && uptime_ms >= (after_ms / 2).saturating_mul(1 << self.doublings)
             && let Some(outage) = self.latest.as_mut().filter(|outage| outage.is_open())
+            && let quiet_ms = outage.condition().quiet_ms(after_ms)
+            && uptime_ms >= quiet_ms.saturating_mul(1 << self.doublings)
         {
             if let Some(gap) = self.gap.take_if(|gap| gap.warning_kind().is_none()) {
                 outage.began_ms = outage.began_ms.min(gap.began_ms);

@@ -1,6 +1,6 @@
 //! Tracks outages as incidents, so that they are grouped, retried and reminded of like any other subject.
 
-use common::schema::{Severity, Silence};
+use common::schema::Silence;
 use itertools::Itertools as _;
 
 use super::{
@@ -17,18 +17,6 @@ use crate::{
     },
     routing::contact::RecipientKind,
 };
-
-/// The names of an alert, of its verdict while it lasts, and of the verdict at its end.
-fn names(scope: &OutageScope) -> (&'static str, &'static str, &'static str) {
-    match scope {
-        OutageScope::Disk => ("low-disk-space", "LOW", "ENOUGH"),
-        _ => (
-            "alerting-outage",
-            "ALERTING_INTERRUPTED",
-            "ALERTING_RESTORED",
-        ),
-    }
-}
 
 /// The message about an end is retried for this time.
 const MAX_END_AGE_MS: i64 = 24 * 60 * 60_000;
@@ -65,16 +53,16 @@ impl NotificationPolicy {
     pub(crate) fn outage(&mut self, outage: &Outage, now_ms: i64) {
         let name = outage.scope.name();
         let subject = Subject::Outage(outage.clone().into());
-        let (alert, begun, over) = names(&outage.scope);
+        let condition = outage.condition();
         match self.objects.get_mut(name) {
             Some(open) if open.tracked.may_be_alarm() => {
                 let told = open
                     .tracked
                     .subject
                     .outage()
-                    .map(|told| told.failure.rank());
+                    .map(|told| told.condition().level);
                 open.tracked.subject = subject.clone();
-                if Some(outage.failure.rank()) > told {
+                if Some(outage.condition().level) > told {
                     // Recipients get the outage again, as they would an alarm whose acknowledgement has ended.
                     open.tracked.unattended_ms = now_ms;
                     open.compare(&self.routes, self.timing);
@@ -86,19 +74,21 @@ impl NotificationPolicy {
                     .map(|o| std::mem::take(&mut o.told))
                     .unwrap_or_default();
                 told.retain(|(_, known)| known.is_open);
-                let mut state = normal_state(name, alert, begun, outage.began_ms);
-                state.severity = Some(if outage.scope == OutageScope::Disk {
-                    Severity::Warning
-                } else {
-                    Severity::Critical
-                });
+                let mut state = normal_state(
+                    name,
+                    condition.alert_name,
+                    condition.verdict,
+                    outage.began_ms,
+                );
+                state.severity = Some(condition.severity());
                 self.insert(subject.clone(), state, told, now_ms);
             }
         }
         if outage.is_open() {
             return;
         }
-        self.track(subject, normal_state(name, alert, over, now_ms), now_ms);
+        let end = normal_state(name, condition.alert_name, condition.end_verdict, now_ms);
+        self.track(subject, end, now_ms);
         // One message covers the gap of all applications, but a pager can have an open alert for each.
         let is_covered = outage.is_gap() && outage.scope != OutageScope::Kafka;
         if let Some(object) = self.objects.get_mut(name) {
@@ -114,19 +104,24 @@ impl NotificationPolicy {
     /// Takes an outage of another notifier, with what that one has delivered.
     pub(crate) fn restore_outage(&mut self, stored: &StoredOutage, now_ms: i64) {
         self.outage(&stored.outage, now_ms);
-        let (_, begun, over) = names(&stored.outage.scope);
+        let condition = stored.outage.condition();
         let Some(object) = self.objects.get_mut(stored.outage.scope.name()) else {
             return;
         };
         // A pager whose routes no longer have the outage gets the end of its alert, so its receipt is taken too.
         for (to, receipt) in &stored.receipts {
             let is_pager = self.routes.kind(to) == RecipientKind::Pager;
+            let verdict = if receipt.has_end {
+                condition.end_verdict
+            } else {
+                condition.verdict
+            };
             let known = NotificationLogEntry {
-                verdict: Some(if receipt.has_end { over } else { begun }.to_owned()),
+                verdict: Some(verdict.to_owned()),
                 is_open: !receipt.has_end,
                 thread: Some(receipt.thread_ms),
                 sent_ms: now_ms,
-                alert: is_pager.then(|| AlertIdentity::of(begun)),
+                alert: is_pager.then(|| AlertIdentity::of(condition.verdict)),
                 ..NotificationLogEntry::default()
             };
             object.told.retain(|(other, _)| other != to);

@@ -10,7 +10,10 @@ use common::http::alerting::PlannedWork;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::outage::checkpoint::OutageCheckpoint;
+use super::{
+    conditions::{self, About, Condition, WarningKind},
+    outage::checkpoint::OutageCheckpoint,
+};
 use crate::routing::Address;
 
 mod stops;
@@ -18,46 +21,8 @@ mod tracking;
 
 use stops::Stops;
 
-/// A warning ends when its cause has been absent for this multiple of `--outage-after`.
-const QUIET_FACTOR: i64 = 60;
-/// The same for a warning about a state that operators mend, and must hear of when it comes again.
-const STATE_QUIET_FACTOR: i64 = 5;
-/// The same for a warning about Kafka's set-up. By default, this is a day, so that no outage or planned work repeats the warning.
-const SETUP_QUIET_FACTOR: i64 = 24 * 60;
 /// Maximum number of open warnings of one kind for an application.
 const MAX_OPEN: usize = 10;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum WarningKind {
-    ReportsLost,
-    LoginRefused,
-    /// Too few steady agents are left. A stored warning can also be about one agent.
-    AgentSilent,
-    /// Some objects have lost the voters that an alarm needs.
-    VotersLost,
-    /// Alarms rest on the votes of a silent agent.
-    StaleVotes,
-    /// Reports of trouble have waited too long to count.
-    TroubleMissed,
-    /// The loss of a broker can lose data.
-    FewReplicas,
-    /// The mail server, a mailbox or a webhook does not accept messages.
-    ChannelDown,
-    /// The routes of this notifier lack recipients that the previous one had.
-    RecipientsMissing,
-    /// Stops that were too short for an outage have added up, or were during planned work.
-    Stops,
-    /// The notifier and the broker of its journal have stopped together. It is not known whether the power has failed.
-    UncleanStop,
-    /// Records that Kafka had are gone.
-    RecordsLost,
-    /// No recipient accepts another warning. Only pagers get this one.
-    Undelivered,
-    /// Only the detail says what is wrong. A kind of a later release is read as this one.
-    #[serde(other)]
-    Other,
-}
 
 /// What tells warnings apart. Each cause has at most one open warning.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -159,36 +124,17 @@ pub(crate) struct WarningDetector {
     stops: BTreeMap<String, Stops>,
 }
 
-impl WarningKind {
-    /// Does [`WarningCause::about`] name an agent, if it is not empty?
-    pub(crate) fn is_about_agent(self) -> bool {
-        matches!(
-            self,
-            Self::ReportsLost | Self::AgentSilent | Self::StaleVotes
-        )
-    }
-
-    /// How long a finding must last. Channels and agents get as much time as any other part.
-    fn wait_ms(self, after_ms: i64) -> i64 {
-        match self {
-            Self::ChannelDown | Self::Undelivered | Self::AgentSilent | Self::VotersLost => {
-                after_ms
-            }
-            _ => after_ms / 6,
-        }
-    }
-
-    /// How long the cause must be absent before the warning ends.
-    fn quiet_ms(self, after_ms: i64) -> i64 {
-        after_ms.saturating_mul(match self {
-            Self::Undelivered | Self::AgentSilent => STATE_QUIET_FACTOR,
-            Self::FewReplicas => SETUP_QUIET_FACTOR,
-            _ => QUIET_FACTOR,
-        })
+impl WarningCause {
+    pub(crate) fn condition(&self) -> Condition {
+        conditions::of_warning(self.kind, &self.about)
     }
 }
 
 impl Finding {
+    fn condition(&self) -> Condition {
+        conditions::of_warning(self.kind, &self.about)
+    }
+
     fn cause(&self, application_id: &str) -> WarningCause {
         WarningCause {
             application_id: application_id.to_owned(),
@@ -229,7 +175,7 @@ impl WarningDetector {
             .retain(|cause, _| cause.application_id != probe.application_id);
         self.suspected.extend(suspected);
         self.open.retain(|cause, warning| {
-            (now_ms - warning.seen_ms).abs() < cause.kind.quiet_ms(self.after_ms)
+            (now_ms - warning.seen_ms).abs() < cause.condition().quiet_ms(self.after_ms)
         });
         if !probe.is_planned(now_ms) {
             self.release(probe);
@@ -260,7 +206,7 @@ impl WarningDetector {
             .iter()
             .any(|gap| (gap.start..gap.end.saturating_add(self.after_ms / 2)).contains(&at_ms));
         let is_covered = finding.kind == WarningKind::ReportsLost && (is_known || probe.is_down);
-        now_ms - at_ms < finding.kind.quiet_ms(self.after_ms) && !is_covered
+        now_ms - at_ms < finding.condition().quiet_ms(self.after_ms) && !is_covered
     }
 
     /// Keeps the warning of `cause` open, or opens it if the finding has lasted long enough.
@@ -272,7 +218,7 @@ impl WarningDetector {
             if seen_ms - open.seen_ms >= self.after_ms && finding.kind != WarningKind::VotersLost {
                 open.seen_ms = seen_ms;
             }
-        } else if now_ms - since_ms >= finding.kind.wait_ms(self.after_ms) {
+        } else if now_ms - since_ms >= finding.condition().wait_ms(self.after_ms) {
             self.raise(Warning {
                 cause: cause.clone(),
                 detail: finding.detail.clone(),
@@ -287,7 +233,8 @@ impl WarningDetector {
     /// so they get a warning of their own.
     fn add_up_stops(&mut self, probe: &WarningProbe<'_>, now_ms: i64) {
         let id = probe.application_id;
-        let least_ms = self.after_ms / 2;
+        let condition = conditions::of_warning(WarningKind::Stops, "");
+        let least_ms = condition.wait_ms(self.after_ms);
         let has_room = self.has_room(id, WarningKind::Stops);
         let stops = self.stops.entry(id.to_owned()).or_default();
         stops.observe(probe.is_stopped, probe.is_planned(now_ms), now_ms);
@@ -298,7 +245,7 @@ impl WarningDetector {
             return;
         }
         let Some(start_ms) = stops.start_if_longer(least_ms) else {
-            return stops.forget_before(now_ms - WarningKind::Stops.quiet_ms(self.after_ms));
+            return stops.forget_before(now_ms - condition.quiet_ms(self.after_ms));
         };
         let cause = WarningCause {
             application_id: id.to_owned(),
@@ -406,9 +353,11 @@ impl Warning {
 
     /// The agent or the application, for the subject of a message.
     pub(crate) fn name(&self) -> &str {
-        match &self.cause {
-            cause if cause.kind.is_about_agent() && !cause.about.is_empty() => &cause.about,
-            cause => &cause.application_id,
+        let cause = &self.cause;
+        if cause.condition().about == About::Agent && !cause.about.is_empty() {
+            &cause.about
+        } else {
+            &cause.application_id
         }
     }
 }

@@ -2,20 +2,23 @@
 //!
 //! People get one message. A webhook or an Alertmanager gets an alert, which is resolved when the warning ends.
 
-use common::schema::{ObjectState, Severity};
+use common::schema::ObjectState;
 use itertools::Itertools as _;
 
-use super::{Finding, StoredWarning, Warning, WarningKind};
+use super::{Finding, StoredWarning, Warning};
 use crate::{
     policy::{
-        NotificationPolicy, TrackedObject, incident::normal_state, notice::NoticeItem,
-        outage::ApplicationProbe, pending::NotificationLogEntry, subject::Subject,
+        NotificationPolicy, TrackedObject,
+        conditions::{About, ConditionLevel, WarningKind},
+        incident::normal_state,
+        notice::NoticeItem,
+        outage::ApplicationProbe,
+        pending::NotificationLogEntry,
+        subject::Subject,
     },
     routing::{Address, MAIL_SERVER, contact::RecipientKind},
 };
 
-const ALERT_NAME: &str = "alerting-warning";
-const ENDED: &str = "WARNING_ENDED";
 /// A message about a warning is retried for this time, in ms.
 const MAX_AGE_MS: i64 = 24 * 60 * 60_000;
 
@@ -28,50 +31,51 @@ impl Warning {
         format!("{}/{kind}/{}", cause.application_id, cause.about)
     }
 
-    /// The beginning of the subject.
     fn verdict(&self) -> &'static str {
-        use WarningKind as Kind;
-        match self.cause.kind {
-            Kind::ReportsLost => "AGENT_REPORTS_LOST",
-            Kind::LoginRefused => "AGENT_LOGIN_REFUSED",
-            Kind::AgentSilent if self.cause.about.is_empty() => "TOO_FEW_AGENTS",
-            Kind::VotersLost => "TOO_FEW_AGENTS",
-            Kind::AgentSilent => "AGENT_SILENT",
-            Kind::StaleVotes => "AGENT_VOTES_STALE",
-            Kind::TroubleMissed => "TROUBLE_MISSED",
-            Kind::FewReplicas => "TOO_FEW_REPLICAS",
-            Kind::ChannelDown | Kind::Undelivered | Kind::RecipientsMissing | Kind::Other => {
-                "ALERTING_DEGRADED"
-            }
-            Kind::Stops | Kind::UncleanStop | Kind::RecordsLost => "ALERTING_GAP",
-        }
+        self.cause.condition().verdict
+    }
+
+    fn is_escalation(&self) -> bool {
+        self.cause.condition().level == ConditionLevel::Escalation
     }
 
     fn state(&self) -> ObjectState {
-        let mut state = normal_state(&self.id(), ALERT_NAME, self.verdict(), self.began_ms);
-        state.severity = Some(Severity::Warning);
+        let condition = self.cause.condition();
+        let mut state = normal_state(
+            &self.id(),
+            condition.alert_name,
+            condition.verdict,
+            self.began_ms,
+        );
+        state.severity = Some(condition.severity());
         state
+    }
+
+    fn end_state(&self, now_ms: i64) -> ObjectState {
+        let condition = self.cause.condition();
+        normal_state(
+            &self.id(),
+            condition.alert_name,
+            condition.end_verdict,
+            now_ms,
+        )
     }
 
     /// Does the recipient `to` not get this warning, although its routes ask for it?
     fn skips(&self, to: &str, kind: RecipientKind) -> bool {
-        let about = self.cause.about.as_str();
-        match self.cause.kind {
-            // A warning about its own channel would arrive only when it is no longer true.
-            WarningKind::ChannelDown => {
-                about == to || about == MAIL_SERVER && kind == RecipientKind::Person
-            }
-            WarningKind::Undelivered => kind != RecipientKind::Pager,
-            _ => false,
+        if self.is_escalation() {
+            return kind != RecipientKind::Pager;
         }
+        // A warning about its own channel would arrive only when it is no longer true.
+        let about = self.cause.about.as_str();
+        self.cause.condition().about == About::Channel
+            && (about == to || about == MAIL_SERVER && kind == RecipientKind::Person)
     }
 
     /// Has a channel accepted a message since this warning about it was raised?
     fn is_mended(&self, findings: &[Finding]) -> bool {
         let is_found = |one: &Finding| one.cause(&self.cause.application_id) == self.cause;
-        let is_about_channel =
-            [WarningKind::ChannelDown, WarningKind::Undelivered].contains(&self.cause.kind);
-        is_about_channel && !findings.iter().any(is_found)
+        self.cause.condition().about == About::Channel && !findings.iter().any(is_found)
     }
 
     /// Removes from `item` what the routes say about their objects. A route's severity could make the alert ring.
@@ -107,21 +111,18 @@ impl NotificationPolicy {
         let open_ids = open.iter().map(Warning::id).collect_vec();
         let mut ended = Vec::new();
         self.objects.awake_mut().retain(|id, object| {
-            if object.tracked.subject.warning().is_none() || open_ids.contains(id) {
+            let warning = object.tracked.subject.warning();
+            let Some(warning) = warning.filter(|_| !open_ids.contains(id)) else {
                 return true;
-            }
+            };
             let is_outdated = now_ms - object.tracked.changed_ms >= MAX_AGE_MS;
             if object.is_open_warning() && (is_outdated || !object.awaits_delivery()) {
-                ended.push((id.clone(), object.tracked.subject.clone()));
+                ended.push((object.tracked.subject.clone(), warning.end_state(now_ms)));
             }
             object.is_open_warning() || !is_outdated
         });
-        for (id, subject) in ended {
-            self.track(
-                subject,
-                normal_state(&id, ALERT_NAME, ENDED, now_ms),
-                now_ms,
-            );
+        for (subject, state) in ended {
+            self.track(subject, state, now_ms);
         }
     }
 
@@ -185,11 +186,13 @@ impl NotificationPolicy {
         now_ms: i64,
     ) -> Option<Finding> {
         let mut warnings = self.undelivered_warnings(probe, now_ms);
-        warnings.retain(|warning| warning.cause.kind != WarningKind::Undelivered);
-        let mut lines = warnings.iter().map(|warning| match warning.cause.kind {
-            WarningKind::ChannelDown => warning.detail.clone(),
-            _ => format!("{} {}", warning.verdict().replace('_', " "), warning.name()),
-        });
+        warnings.retain(|warning| !warning.is_escalation());
+        let mut lines = warnings
+            .iter()
+            .map(|warning| match warning.cause.condition().about {
+                About::Channel => warning.detail.clone(),
+                _ => format!("{} {}", warning.verdict().replace('_', " "), warning.name()),
+            });
         (!warnings.is_empty()).then(|| Finding {
             kind: WarningKind::Undelivered,
             about: String::new(),
@@ -201,9 +204,7 @@ impl NotificationPolicy {
     /// Does a warning reach nobody, not even by a pager? Then only a missing heartbeat can tell.
     pub(crate) fn cannot_warn(&self, probe: &ApplicationProbe, now_ms: i64) -> bool {
         let warnings = self.undelivered_warnings(probe, now_ms);
-        warnings
-            .iter()
-            .any(|warning| warning.cause.kind == WarningKind::Undelivered)
+        warnings.iter().any(|warning| warning.is_escalation())
     }
 
     /// The open warnings, for the checkpoint.
