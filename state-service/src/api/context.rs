@@ -14,6 +14,7 @@ use crate::{
     budget::HttpBudget,
     cluster::Cluster,
     health::{AgentService, senders::SenderLog},
+    intake::requests::RequestIntake,
     objects::{
         ObjectService, incidents::IncidentService, values::ValueService,
         watch::feed::TransitionFeed,
@@ -31,6 +32,7 @@ pub(crate) enum ServiceStage<A> {
 /// The parts of a running scenario that request handlers use.
 pub(crate) struct ScenarioApp {
     pub(crate) objects: Arc<ObjectService>,
+    pub(crate) intake: Arc<RequestIntake>,
     pub(crate) agents: Arc<AgentService>,
     pub(crate) incidents: Arc<IncidentService>,
     pub(crate) feed: Arc<TransitionFeed>,

@@ -23,8 +23,10 @@ use super::{
 };
 use crate::{
     health::senders::Sender,
-    intake::requests::{BatchOrigin, Ingested, Item, MAX_REPORTS, OnItem, named_agent},
-    objects::{ObjectError, ObjectService, execute::WriteReceipt},
+    intake::requests::{
+        BatchOrigin, Ingested, Item, MAX_REPORTS, OnItem, RequestIntake, named_agent,
+    },
+    objects::{ObjectError, execute::WriteReceipt},
 };
 
 /// Body of the answer to a request with reports.
@@ -80,7 +82,7 @@ pub(super) async fn one(
     let fields = Fields::from(fields);
     sender.attribute_refusal(named_agent(&fields));
     let ingested = app
-        .objects
+        .intake
         .ingest(id, fields, sender.login.as_ref(), request.deadline);
     let (receipt, agent) = ingested.await?;
     let mut speakers = Speakers::default();
@@ -101,8 +103,8 @@ pub(super) struct BatchOptions {
 pub(super) async fn many(app: App, sender: Sender, body: TextBody) -> ApiResult<Received> {
     let batch = origin(&sender, &body, false);
     let ingested = app
-        .objects
-        .ingest_all(batch, move |_: &ObjectService, on_item: OnItem<'_>| {
+        .intake
+        .ingest_all(batch, move |_: &RequestIntake, on_item: OnItem<'_>| {
             items(body.text.as_str(), on_item).map(|()| MappedBody::default())
         });
     Ok(answer(&app, &sender, ingested.await?))
@@ -116,7 +118,7 @@ pub(super) async fn hook(
     Params(given): Params<HookOptions>,
     body: TextBody,
 ) -> ApiResult<Response> {
-    let is_log = app.objects.hooks.get(&tool).is_ok_and(Mapping::has_events);
+    let is_log = app.intake.hooks.get(&tool).is_ok_and(Mapping::has_events);
     let mut answer = receive_hook(&app, tool, &sender, given, body)
         .await?
         .into_response();
@@ -164,11 +166,11 @@ async fn receive_hook(
     }
     let login = sender.login.clone();
     let batch = origin(sender, &body, true);
-    if app.objects.hooks.get(&tool).is_ok_and(Mapping::has_events) {
+    if app.intake.hooks.get(&tool).is_ok_and(Mapping::has_events) {
         app.agents.senders.heard_log(now_ms());
     }
-    let ingested = app.objects.ingest_all(batch, move |objects, on_item| {
-        map_hook(objects, &tool, &given, login.as_ref(), body, on_item)
+    let ingested = app.intake.ingest_all(batch, move |intake, on_item| {
+        map_hook(intake, &tool, &given, login.as_ref(), body, on_item)
     });
     let mut received = answer(app, sender, ingested.await?);
     // syslog-ng drops a batch only after 422. After 413, it would send a single large event for ever.
@@ -182,14 +184,14 @@ async fn receive_hook(
 
 /// Turns the body of a webhook into reports by the mapping of its `tool`, and passes each to `on_item`.
 fn map_hook(
-    objects: &ObjectService,
+    intake: &RequestIntake,
     tool: &str,
     given: &HookOptions,
     login: Option<&Login>,
     body: TextBody,
     on_item: OnItem<'_>,
 ) -> ApiResult<MappedBody> {
-    let mapping = objects
+    let mapping = intake
         .hooks
         .get(tool)
         .map_err(ObjectError::UnknownMapping)?;
@@ -221,11 +223,11 @@ fn map_hook(
     let request = HookRequest {
         given,
         login,
-        scenario: objects.scenario.name(),
+        scenario: intake.objects.scenario.name(),
         arrived_ms: now_ms(),
-        timing: objects.event_timing(),
+        timing: intake.admission.event_timing(),
     };
-    Ok(objects
+    Ok(intake
         .hooks
         .reports(mapping, content, &request, &mut |report| on_item(report)))
 }

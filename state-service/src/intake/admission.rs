@@ -1,118 +1,220 @@
-//! Checks the reports that were found in a record of a source topic.
+//! Decides whether a report may enter the reports topic. Requests, source topics and `backtest` all call [`Admission::admit`].
 
-use common::{
-    avro::{Schema, wire},
-    process::{panics, time::now_ms},
-    schema::CheckFields,
-};
+use std::sync::{Arc, OnceLock};
+
+use common::{avro::Schema, process::time::now_ms, schema::CheckFields};
 use engine::service::{Reason, Rejected};
-use mappings::fields::Fields;
-use streams::task::intake::check_key;
+use mappings::{EventTiming, fields::Fields};
+use streams::task::intake::{RecordLimits, check_key};
 use voting::processor::check_time;
 
+use super::origin::ReportOrigin;
 use crate::objects::{
-    ObjectError, ObjectService,
-    encoder::{EncodedReport, ReportOrigin},
+    ObjectError, encoder::EncodedReport, scenario::AnyScenario, writer::check_size,
 };
 
-/// A report that the scenario accepts.
-pub(crate) struct SourceReport {
-    /// In its canonical spelling.
+/// These fields identify what an object has stored, or have a format of their own, so their texts never change.
+const STORED_NAMES: [&str; 3] = ["agent_id", "check_id", "event_summary"];
+
+/// The rules and limits that a report must meet.
+#[derive(Clone)]
+pub(crate) struct Admission {
+    pub(crate) scenario: Arc<dyn AnyScenario>,
+    /// The schema of reports with checks, once it is registered.
+    pub(crate) checks_schema: Arc<OnceLock<Arc<Schema>>>,
+    /// The same for events with a window.
+    pub(crate) window_schema: Arc<OnceLock<Arc<Schema>>>,
+    pub(crate) limits: RecordLimits,
+    /// How far in the future a report may be dated, in ms; `None` for any time.
+    pub(crate) max_ahead_ms: Option<i64>,
+}
+
+/// A report as it has arrived.
+#[derive(Clone)]
+pub(crate) enum IncomingReport<'r> {
+    Fields(Fields<'r>),
+    /// The whole value of a record. It keeps its bytes, so that a signature stays valid.
+    Avro {
+        value: &'r [u8],
+        writer: &'r Schema,
+        /// The value without its prefix.
+        datum: &'r [u8],
+    },
+}
+
+/// A report that can be written to the reports topic.
+pub(crate) struct AdmittedReport {
+    /// The id that the object gets if it is new.
     pub(crate) object: String,
+    /// The report's own spelling of that id, if it differs.
+    pub(super) other_spelling: Option<String>,
     pub(crate) agent: String,
     pub(crate) observed_at_ms: i64,
-    /// The value for the reports topic.
+    pub(super) check: CheckFields,
+    /// The value of the record.
     pub(crate) value: Vec<u8>,
 }
 
-impl From<EncodedReport> for SourceReport {
-    fn from(report: EncodedReport) -> Self {
-        Self {
-            object: report.object,
-            agent: report.agent,
-            observed_at_ms: report.observed_at_ms,
-            value: report.value,
+impl AdmittedReport {
+    /// The id as the report spells it. An existing object may be stored under this id.
+    pub(crate) fn object_as_sent(&self) -> &str {
+        self.other_spelling.as_ref().unwrap_or(&self.object)
+    }
+}
+
+/// Why a report is not admitted.
+#[derive(Debug)]
+pub(crate) enum NotAdmitted {
+    /// The report is at fault. If it is from a source topic, it becomes a dead letter with this reason.
+    Rejected(Rejected),
+    /// The login may not report as this agent.
+    OtherAgent { login: String, agent: String },
+    /// The registry has not yet accepted the schema that the report needs. A later attempt can succeed.
+    ChecksNotRegistered,
+}
+
+impl From<Rejected> for NotAdmitted {
+    fn from(rejected: Rejected) -> Self {
+        Self::Rejected(rejected)
+    }
+}
+
+impl From<NotAdmitted> for ObjectError {
+    fn from(why: NotAdmitted) -> Self {
+        match why {
+            NotAdmitted::Rejected(why) if why.reason == Reason::TooLarge => {
+                Self::TooLarge(why.detail)
+            }
+            NotAdmitted::Rejected(why) => Self::Invalid(why.detail),
+            NotAdmitted::OtherAgent { login, agent } => Self::OtherAgent { login, agent },
+            NotAdmitted::ChecksNotRegistered => Self::ChecksNotRegistered,
         }
     }
 }
 
-/// A report, or the reason for a dead letter.
-pub(crate) type CheckedReport = Result<SourceReport, Rejected>;
+fn malformed(why: impl Into<String>) -> NotAdmitted {
+    Rejected::new(Reason::Malformed, why).into()
+}
 
-impl ObjectService {
-    /// Checks a report in Avro. `value` is the `datum` with its prefix, and becomes the value of the copy.
-    pub(crate) fn check_source_avro(
+impl Admission {
+    /// Completes, encodes and checks a report. Rejects what would become a dead letter, as far as that is known without the
+    /// object's state.
+    pub(crate) fn admit(
         &self,
-        value: &[u8],
-        writer: &Schema,
-        datum: &[u8],
-    ) -> CheckedReport {
-        let size = self.writer.check_size(value);
-        size.map_err(|why| Rejected::new(Reason::TooLarge, why.to_string()))?;
-        let check = || {
-            let (writer, datum) = writer.branch(datum);
-            let (object, agent, observed_at_ms) = self.scenario.identify_report(writer, datum)?;
-            self.admit(SourceReport {
-                object,
-                agent,
-                observed_at_ms,
-                value: value.to_vec(),
-            })
-        };
-        panics::catch(check).unwrap_or_else(|_| Err(panicked()))
-    }
-
-    /// Checks and encodes a report. Fields that the scenario does not have are ignored, as they are in Avro. Fails if another
-    /// attempt can have a different result.
-    pub(crate) fn check_source_fields(
-        &self,
-        fields: Fields<'_>,
+        report: IncomingReport<'_>,
         origin: &ReportOrigin<'_>,
-    ) -> anyhow::Result<CheckedReport> {
-        let check = || match self.check_report(fields, origin) {
-            Ok(report) => Ok(self.admit(report.into())),
-            Err(error @ ObjectError::ChecksNotRegistered) => Err(error.into()),
-            Err(ObjectError::TooLarge(why)) => Ok(Err(Rejected::new(Reason::TooLarge, why))),
-            Err(why) => Ok(Err(Rejected::new(Reason::Malformed, why.to_string()))),
+    ) -> Result<AdmittedReport, NotAdmitted> {
+        let report = match report {
+            IncomingReport::Fields(fields) => self.encode(fields, origin)?,
+            IncomingReport::Avro {
+                value,
+                writer,
+                datum,
+            } => self.scenario.identify_report(value, writer, datum)?,
         };
-        panics::catch(check).unwrap_or_else(|_| Ok(Err(panicked())))
-    }
-
-    /// What a report says about its check. Invalid fields count as missing here; the processor rejects them.
-    pub(crate) fn check_of(&self, report: &SourceReport) -> CheckFields {
-        let read = || {
-            let (id, datum) = wire::split(&report.value).ok()?;
-            let writer = self.registry.known(id)?;
-            self.scenario.check_codec().read(&writer, datum).ok()
-        };
-        read().unwrap_or_default()
-    }
-
-    /// Makes the checks of the processor that need no state, so that a dead letter names the original record.
-    fn admit(&self, mut report: SourceReport) -> CheckedReport {
-        let check_id = |id: &str| {
-            let checked = check_key(Some(id.as_bytes()), self.max_object_id_bytes);
-            checked
-                .map(drop)
-                .map_err(|why| Rejected::new(Reason::InvalidObjectId, why))
-        };
-        check_id(&report.object)?;
-        let canonical = self.new_id(&report.object);
-        if canonical != report.object {
-            check_id(&canonical)?;
-            report.object = canonical.into_owned();
-        }
-        check_time(
-            &report.agent,
-            report.observed_at_ms,
-            now_ms(),
-            self.max_ahead_ms(),
-        )?;
+        check_login(&report.agent, origin)?;
+        let report = self.with_new_id(report)?;
+        self.check_object(&report, origin)?;
+        let max_ahead_ms = self.max_ahead_ms.unwrap_or(i64::MAX);
+        check_time(&report.agent, report.observed_at_ms, now_ms(), max_ahead_ms)?;
+        check_size(&report.value, self.limits.record_bytes)
+            .map_err(|why| Rejected::new(Reason::TooLarge, why))?;
         Ok(report)
     }
+
+    /// How the events of mappings can count at present.
+    pub(crate) fn event_timing(&self) -> EventTiming {
+        if self.window_schema.get().is_some() {
+            EventTiming::Live
+        } else {
+            EventTiming::Plain
+        }
+    }
+
+    fn encode(
+        &self,
+        mut fields: Fields<'_>,
+        origin: &ReportOrigin<'_>,
+    ) -> Result<EncodedReport, NotAdmitted> {
+        let added = origin.complete(&mut fields).map_err(malformed)?;
+        fields.hide_queries(&STORED_NAMES);
+        let must_be_known = |name: &str| origin.is_strict && !added.contains(&name);
+        let schema_ids = [&self.checks_schema, &self.window_schema]
+            .map(|slot| slot.get().map(|schema| schema.written_id()));
+        let report = match self
+            .scenario
+            .encode_report(fields, &must_be_known, schema_ids)
+        {
+            Ok(report) => report,
+            Err(ObjectError::ChecksNotRegistered) => return Err(NotAdmitted::ChecksNotRegistered),
+            Err(why) => return Err(malformed(why.to_string())),
+        };
+        if report.agent.trim().is_empty() {
+            return Err(malformed("agent_id must not be empty"));
+        }
+        let is_damaged =
+            |id: &str| origin.has_bad_bytes && id.contains(char::REPLACEMENT_CHARACTER);
+        if is_damaged(&report.object) || is_damaged(&report.agent) {
+            return Err(malformed(
+                "the id of the object or of the agent is not UTF-8",
+            ));
+        }
+        Ok(report)
+    }
+
+    /// Finds the id that the object gets if it is new. Both spellings must be valid keys.
+    fn with_new_id(&self, report: EncodedReport) -> Result<AdmittedReport, Rejected> {
+        // Check the length first, because the canonical spelling of a long international name is expensive.
+        self.check_id(&report.object)?;
+        let new_id = self.scenario.new_id(&report.object);
+        let (object, other_spelling) = if new_id == report.object {
+            (report.object, None)
+        } else {
+            self.check_id(&new_id)?;
+            (new_id.into_owned(), Some(report.object))
+        };
+        Ok(AdmittedReport {
+            object,
+            other_spelling,
+            agent: report.agent,
+            observed_at_ms: report.observed_at_ms,
+            check: report.check,
+            value: report.value,
+        })
+    }
+
+    fn check_id(&self, id: &str) -> Result<(), Rejected> {
+        match check_key(Some(id.as_bytes()), self.limits.object_id_bytes) {
+            Ok(_) => Ok(()),
+            Err(why) => Err(Rejected::new(Reason::InvalidObjectId, why)),
+        }
+    }
+
+    /// If the request names an object, the report must be about that one.
+    fn check_object(
+        &self,
+        report: &AdmittedReport,
+        origin: &ReportOrigin<'_>,
+    ) -> Result<(), Rejected> {
+        match origin.object {
+            Some(id) if self.scenario.new_id(id) != report.object => {
+                let why = format!(
+                    "the report is about {:?}, not {id:?}",
+                    report.object_as_sent()
+                );
+                Err(Rejected::new(Reason::KeyMismatch, why))
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
-fn panicked() -> Rejected {
-    let why = "the scenario has panicked; the log has the message";
-    Rejected::new(Reason::Panicked, why)
+fn check_login(agent: &str, origin: &ReportOrigin<'_>) -> Result<(), NotAdmitted> {
+    match origin.login {
+        Some(login) if !login.may_report_as(agent) => Err(NotAdmitted::OtherAgent {
+            login: login.name.clone(),
+            agent: agent.to_owned(),
+        }),
+        _ => Ok(()),
+    }
 }

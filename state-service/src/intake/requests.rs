@@ -7,19 +7,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-use common::process::time::now_ms;
+use common::{process::time::now_ms, schema::urls::hide_queries};
 use mappings::{
-    CHUNK_ITEMS, MappedBody, MessageDigest, MonitorWarning, Speakers, fields::Fields, login::Login,
+    CHUNK_ITEMS, Hooks, MappedBody, MessageDigest, MonitorWarning, Speakers, fields::Fields,
+    login::Login,
 };
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, task::block_in_place};
 
-use super::rollout;
-use crate::objects::{
-    ObjectError, ObjectResult, ObjectService,
-    encoder::{EncodedReport, ReportOrigin},
-    execute::WriteReceipt,
+use super::{
+    admission::{Admission, AdmittedReport, IncomingReport},
+    doubts::TimeRules,
+    origin::{ReportOrigin, SHIPPER_TIME},
+    rollout,
 };
+use crate::objects::{ObjectError, ObjectResult, ObjectService, execute::WriteReceipt};
 
 /// Maximum number of reports in one request, unless it is a webhook.
 pub(crate) const MAX_REPORTS: usize = 10_000;
@@ -85,7 +87,7 @@ impl Ingested {
 }
 
 /// A report that can be written, or `None` for a skipped item.
-type CheckedItem = ObjectResult<Option<EncodedReport>>;
+type CheckedItem = ObjectResult<Option<AdmittedReport>>;
 
 /// The agent that a report names, before any check.
 pub(crate) fn named_agent(fields: &Fields<'_>) -> Option<String> {
@@ -93,7 +95,15 @@ pub(crate) fn named_agent(fields: &Fields<'_>) -> Option<String> {
     (!agent.trim().is_empty()).then(|| agent.to_owned())
 }
 
-impl ObjectService {
+/// The entrance for reports that arrive by HTTP.
+pub(crate) struct RequestIntake {
+    pub(crate) objects: Arc<ObjectService>,
+    pub(crate) admission: Admission,
+    pub(crate) hooks: Hooks,
+    pub(crate) time_rules: TimeRules,
+}
+
+impl RequestIntake {
     /// Writes one report about the object `id`. With a `deadline`, waits until then for the owner to apply it. Also returns
     /// the id of the agent.
     pub(crate) async fn ingest(
@@ -103,32 +113,33 @@ impl ObjectService {
         login: Option<&Login>,
         deadline: Option<Instant>,
     ) -> ObjectResult<(WriteReceipt, String)> {
-        let id = self.without_query(&id).into_owned();
-        let id = self.stored_id(id, Duration::ZERO).await?;
+        let id = hide_queries(&id).into_owned();
+        let id = self.objects.stored_id(id, Duration::ZERO).await?;
         let arrived_ms = now_ms();
         let origin = ReportOrigin {
             object: Some(&id),
             login,
             is_strict: true,
-            reads_shipper_time: true,
+            reads_shipper_time: self.reads_shipper_time(),
             has_bad_bytes: false,
             arrived_ms,
             index: 0,
         };
-        let report = self.check_report(fields, &origin)?;
-        let mut receipt = self
-            .writer
-            .write(&self.cluster, &id, &report.value, deadline)
-            .await?;
-        if !receipt.is_applied && self.cluster.peers.may_have_other_rules(&self.cluster.query) {
+        let report = self.admit(fields, &origin)?;
+        let doubt = self.time_rules.doubt(&report, arrived_ms);
+        let ObjectService {
+            cluster, writer, ..
+        } = &*self.objects;
+        let mut receipt = writer.write(cluster, &id, &report.value, deadline).await?;
+        if !receipt.is_applied && cluster.peers.may_have_other_rules(&cluster.query) {
             let records = [(&*id, &*report.value)];
             let written = vec![Ok(receipt.position)];
-            rollout::confirm_all(&self.cluster, &records, written)
+            rollout::confirm_all(cluster, &records, written)
                 .await
                 .pop()
                 .transpose()?;
         }
-        receipt.warning = report.warning;
+        receipt.warning = doubt;
         Ok((receipt, report.agent))
     }
 
@@ -142,8 +153,9 @@ impl ObjectService {
         let is_small = batch
             .body_bytes
             .is_some_and(|bytes| bytes <= SMALL_BODY_BYTES);
-        let (objects, runtime) = (Arc::clone(self), Handle::current());
-        let check = move || objects.check_all(&batch, &runtime, parse);
+        let intake = Arc::clone(self);
+        let runtime = Handle::current();
+        let check = move || intake.check_all(&batch, &runtime, parse);
         let (checked, mut ingested) = if is_small {
             check()?
         } else {
@@ -161,6 +173,17 @@ impl ObjectService {
         Ok(ingested)
     }
 
+    fn admit(&self, fields: Fields<'_>, origin: &ReportOrigin<'_>) -> ObjectResult<AdmittedReport> {
+        Ok(self
+            .admission
+            .admit(IncomingReport::Fields(fields), origin)?)
+    }
+
+    /// A scenario may have a field of its own with the name of the shipper's time.
+    fn reads_shipper_time(&self) -> bool {
+        !self.hooks.has_field(SHIPPER_TIME)
+    }
+
     /// Parses a body and checks its reports. Returns those that are not written yet: a webhook can have any number of
     /// reports, so they are written in chunks on the way.
     fn check_all<E: From<ObjectError>>(
@@ -172,6 +195,7 @@ impl ObjectService {
         // Read the clock before `parse` does. Otherwise, a mapped validity could end before its report was observed.
         let login = batch.login.as_ref();
         let arrived_ms = now_ms();
+        let reads_shipper_time = self.reads_shipper_time();
         let mut ingested = Ingested::default();
         let mut checked = Vec::new();
         let mut refused_agent = None;
@@ -184,14 +208,14 @@ impl ObjectService {
                 object: None,
                 login,
                 is_strict: !batch.is_hook,
-                reads_shipper_time: true,
+                reads_shipper_time,
                 has_bad_bytes: batch.has_bad_bytes,
                 arrived_ms,
                 index: ingested.count + checked.len(),
             };
             checked.push(item.map_err(ObjectError::Invalid).and_then(|fields| {
                 let agent = fields.as_ref().and_then(named_agent);
-                let report = fields.map(|fields| self.check_report(fields, &origin));
+                let report = fields.map(|fields| self.admit(fields, &origin));
                 report.transpose().inspect_err(|_| {
                     refused_agent.get_or_insert(agent);
                 })
@@ -216,17 +240,21 @@ impl ObjectService {
 
     /// Writes the good reports among the next items of a batch, and adds the outcome of each item to `ingested`.
     async fn write_all(&self, items: Vec<CheckedItem>, ingested: &mut Ingested) {
+        let sent_ms = now_ms();
         let good = items
             .iter()
             .flatten()
             .flatten()
             .filter(|_| !ingested.is_unconfirmed);
         let records: Vec<_> = good
-            .map(|report| (&*report.object, &*report.value))
+            .map(|report| (report.object_as_sent(), &*report.value))
             .collect();
-        let mut written = self.writer.send_all(&records).await;
-        if self.cluster.peers.may_have_other_rules(&self.cluster.query) {
-            written = rollout::confirm_all(&self.cluster, &records, written).await;
+        let ObjectService {
+            cluster, writer, ..
+        } = &*self.objects;
+        let mut written = writer.send_all(&records).await;
+        if cluster.peers.may_have_other_rules(&cluster.query) {
+            written = rollout::confirm_all(cluster, &records, written).await;
         }
         let mut written = written.into_iter();
         for item in items {
@@ -242,8 +270,9 @@ impl ObjectService {
                 Ok(Some(report)) => {
                     ingested.accepted += 1;
                     ingested.speakers.add(&report.agent, None);
-                    let doubt = report
-                        .warning
+                    let doubt = self
+                        .time_rules
+                        .doubt(&report, sent_ms)
                         .filter(|_| ingested.doubts.len() < MAX_REPORTS);
                     ingested
                         .doubts

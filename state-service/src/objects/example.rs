@@ -52,17 +52,17 @@ impl ExampleReport {
 
     fn read(scenario: &dyn AnyScenario, datum: &[u8]) -> Option<Self> {
         let schema = scenario.report_schema();
-        let (object, agent, at_ms) = scenario.identify_report(schema, datum).ok()?;
+        let ids = scenario.identify_report(datum, schema, datum).ok()?;
         let mut report = scenario.decode_report(schema, datum)?;
         report.as_object_mut()?.retain(|_, value| !value.is_null());
         let time = [1_000, 1, 1_000_000].into_iter().find_map(|per_second| {
-            let value = at_ms.checked_mul(per_second)? / 1_000;
+            let value = ids.observed_at_ms.checked_mul(per_second)? / 1_000;
             let path = path_of(&report, &value.into())?;
             Some(TimeField { path, per_second })
         });
         Some(Self {
-            object_path: path_of(&report, &object.into()),
-            agent_path: path_of(&report, &agent.into()),
+            object_path: path_of(&report, &ids.object.into()),
+            agent_path: path_of(&report, &ids.agent.into()),
             time,
             report,
         })

@@ -1,11 +1,11 @@
-//! What the API does with objects, without HTTP: it reads, lists, executes commands and ingests reports.
+//! What the API does with objects, without HTTP: it reads and lists them, follows their changes and incidents, and executes commands.
 //!
 //! Functions take parsed values and return an [`ObjectError`]. Reads find the object's owner through
-//! [`cluster`](crate::cluster). Commands and reports go to the reports topic, and the owner applies them from there.
+//! [`cluster`](crate::cluster). Commands go to the reports topic, and the owner applies them from there.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use common::avro::{Schema, registry::Registry};
+use common::avro::registry::Registry;
 use streams::task::processor::{EARLIER_RELEASE, Reason};
 use voting::processor::late::LateReports;
 
@@ -38,19 +38,8 @@ pub(crate) struct ObjectService {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) writer: writer::ReportsWriter,
     pub(crate) scenario: Arc<dyn scenario::AnyScenario>,
-    /// The schema of reports with checks, once it is registered.
-    pub(crate) checks_schema: Arc<OnceLock<Arc<Schema>>>,
-    /// The same for events with a window.
-    pub(crate) window_schema: Arc<OnceLock<Arc<Schema>>>,
     pub(crate) registry: Registry,
     pub(crate) late: Arc<LateReports>,
-    pub(crate) hooks: mappings::Hooks,
-    /// How far the clock of an agent may be ahead, in ms.
-    pub(crate) max_skew_ms: i64,
-    /// Do all records need signatures?
-    pub(crate) checks_signatures: bool,
-    /// The longest time for which a report counts, in ms.
-    pub(crate) max_validity_ms: i64,
     pub(crate) max_object_id_bytes: usize,
     /// The last list of each form. Locked while a list is built.
     pub(crate) last_lists: tokio::sync::Mutex<[Option<plain_list::BuiltList>; 3]>,

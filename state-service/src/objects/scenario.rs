@@ -19,7 +19,7 @@ use engine::{
 use mappings::fields::Fields;
 use serde_json::Value;
 use streams::store::{IdDigest, IsMarked, Store, StoreError};
-use voting::processor::{census::Census, routine, view};
+use voting::processor::{census::Census, keys, routine, view};
 
 use super::{
     ObjectResult,
@@ -69,6 +69,8 @@ pub(crate) trait AnyScenario: Send + Sync {
     /// Without `UNDETERMINED`.
     fn verdicts(&self) -> Vec<KnownVerdict>;
     fn canonical<'i>(&self, id: &'i str) -> Cow<'i, str>;
+    /// The id that a new object gets: the canonical spelling of `id`, without the query of a URL.
+    fn new_id<'i>(&self, id: &'i str) -> Cow<'i, str>;
     fn check_object(&self, id: &str) -> Result<(), String>;
     fn is_trouble(&self, vote: u8) -> bool;
 
@@ -81,12 +83,13 @@ pub(crate) trait AnyScenario: Send + Sync {
     ) -> ObjectResult<EncodedReport>;
     /// `None` if the report does not fit today's rules.
     fn decode_report(&self, writer: &Schema, datum: &[u8]) -> Option<Value>;
-    /// The object, the agent and the time of a report, if the scenario accepts it.
+    /// See [`ReportEncoder::identify`].
     fn identify_report(
         &self,
+        value: &[u8],
         writer: &Schema,
         datum: &[u8],
-    ) -> Result<(String, String, i64), Rejected>;
+    ) -> Result<EncodedReport, Rejected>;
     fn check_codec(&self) -> &CheckCodec;
 
     fn verdict(&self, row: &[u8]) -> Option<&'static str>;
@@ -188,6 +191,10 @@ impl<S: Scenario> AnyScenario for TypedScenario<S> {
         S::canonical(id)
     }
 
+    fn new_id<'i>(&self, id: &'i str) -> Cow<'i, str> {
+        keys::key_of::<S>(id)
+    }
+
     fn check_object(&self, id: &str) -> Result<(), String> {
         self.0.scenario.check_object(id)
     }
@@ -211,10 +218,11 @@ impl<S: Scenario> AnyScenario for TypedScenario<S> {
 
     fn identify_report(
         &self,
+        value: &[u8],
         writer: &Schema,
         datum: &[u8],
-    ) -> Result<(String, String, i64), Rejected> {
-        self.0.codecs.identify(&self.0.scenario, writer, datum)
+    ) -> Result<EncodedReport, Rejected> {
+        self.0.identify(value, writer, datum)
     }
 
     fn check_codec(&self) -> &CheckCodec {

@@ -57,6 +57,17 @@ impl Drop for PendingWrite<'_> {
     }
 }
 
+/// Says why the value of a record is too large for the processor.
+pub(crate) fn check_size(value: &[u8], max_bytes: usize) -> Result<(), String> {
+    if value.len() > max_bytes {
+        return Err(format!(
+            "this makes a record of {} bytes, more than the {max_bytes} allowed: write a shorter text",
+            value.len(),
+        ));
+    }
+    Ok(())
+}
+
 impl ReportsWriter {
     pub(crate) fn new(
         kafka: &KafkaArgs,
@@ -83,14 +94,7 @@ impl ReportsWriter {
 
     /// Refuses a record that the service would write to the dead letters because of its size.
     pub(crate) fn check_size(&self, value: &[u8]) -> ObjectResult<()> {
-        if value.len() > self.max_record_bytes {
-            return Err(ObjectError::TooLarge(format!(
-                "this makes a record of {} bytes, more than the {} allowed: write a shorter text",
-                value.len(),
-                self.max_record_bytes
-            )));
-        }
-        Ok(())
+        check_size(value, self.max_record_bytes).map_err(ObjectError::TooLarge)
     }
 
     /// Writes an encoded command or report about an object.

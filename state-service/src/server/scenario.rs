@@ -28,6 +28,7 @@ use crate::{
     cluster::Cluster,
     health::{AgentService, checkpoint, monitor, replicas, senders::SenderLog},
     intake::copier::ForScenario,
+    intake::{admission::Admission, requests::RequestIntake},
     objects::{
         ObjectService,
         incidents::{IncidentService, archive::IncidentArchive, repair, rule_set::RuleSet, rules},
@@ -37,6 +38,7 @@ use crate::{
         writer::ReportsWriter,
     },
 };
+use streams::task::intake::RecordLimits;
 
 /// Runs a state service until `shutdown`. Then commits, and hands the partitions over to other instances.
 ///
@@ -139,8 +141,12 @@ async fn prepare(
     let app = parts.into_app(Arc::clone(&cluster), layout, Arc::clone(&host.senders))?;
     start_duties(&app, host, tasks);
     if let Some(source) = source {
-        let meaning =
-            ForScenario::factory(&app.objects, &host.senders, &source.sources, partitions);
+        let meaning = ForScenario::factory(
+            app.intake.admission.clone(),
+            &host.senders,
+            &source.sources,
+            partitions,
+        );
         let cluster = Arc::clone(&cluster);
         let copier = source.into_copier(host, registry, cluster, meaning, dead_letters);
         tasks.spawn(async move { match copier.run().await {} });
@@ -242,17 +248,26 @@ impl AppParts<'_> {
                 self.shared.keys,
             ),
             scenario: self.scenario,
-            checks_schema: schemas.checks_schema,
-            window_schema: schemas.window_schema,
             registry: schemas.registry,
             late: self.shared.late,
-            hooks: self.api.hooks,
-            max_skew_ms: self.api.max_skew_ms,
-            checks_signatures: self.api.checks_signatures,
-            max_validity_ms: self.api.max_validity_ms,
             max_object_id_bytes: application.max_object_id_bytes,
             last_lists: tokio::sync::Mutex::default(),
         });
+        let intake = RequestIntake {
+            objects: Arc::clone(&objects),
+            admission: Admission {
+                scenario: Arc::clone(&objects.scenario),
+                checks_schema: schemas.checks_schema,
+                window_schema: schemas.window_schema,
+                limits: RecordLimits {
+                    object_id_bytes: application.max_object_id_bytes,
+                    record_bytes: application.max_record_bytes,
+                },
+                max_ahead_ms: self.api.max_ahead_ms,
+            },
+            hooks: self.api.hooks,
+            time_rules: self.api.time_rules,
+        };
         let agents = AgentService::new(
             Arc::clone(&objects),
             self.shared.activity,
@@ -261,6 +276,7 @@ impl AppParts<'_> {
             application.state_dir.clone(),
         );
         Ok(ScenarioApp {
+            intake: Arc::new(intake),
             agents: Arc::new(agents),
             objects: Arc::clone(&objects),
             incidents: Arc::new(IncidentService { objects, archive }),

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     api::scenarios::InstalledScenarios,
     health::{AgentsNeeded, list::AgentRules},
-    intake::sources::Sources,
+    intake::{doubts::TimeRules, sources::Sources},
     objects::{
         encoder::ReportEncoder,
         incidents::{
@@ -54,9 +54,9 @@ pub(crate) struct ScenarioSettings {
 pub(crate) struct ApiSettings {
     pub(super) hooks: Hooks,
     pub(super) agent_rules: AgentRules,
-    pub(super) max_skew_ms: i64,
-    pub(super) checks_signatures: bool,
-    pub(super) max_validity_ms: i64,
+    pub(super) time_rules: TimeRules,
+    /// See [`Admission`](crate::intake::admission::Admission).
+    pub(super) max_ahead_ms: Option<i64>,
     pub(super) notifier_urls: Vec<String>,
     pub(super) scenarios: InstalledScenarios,
 }
@@ -74,7 +74,7 @@ impl ScenarioSettings {
         let agents_needed = AgentsNeeded::by_rules_of(Arc::clone(&scenario), &config.rules.shared);
         let file = scenario.rule_file().map(str::to_owned);
         let written_rules = flags.map(|flags| RuleSet { flags, file });
-        let api = ApiSettings::of(config, agents_needed)?;
+        let api = ApiSettings::of(config, &*scenario, agents_needed)?;
         let sources = config.read_sources(&api.hooks).map_err(joined)?;
         Ok(Self {
             name: S::name(),
@@ -96,16 +96,26 @@ impl ScenarioSettings {
 }
 
 impl ApiSettings {
-    fn of<S: Scenario>(config: &Config<S>, agents_needed: AgentsNeeded) -> anyhow::Result<Self> {
+    fn of<S: Scenario>(
+        config: &Config<S>,
+        scenario: &S,
+        agents_needed: AgentsNeeded,
+    ) -> anyhow::Result<Self> {
+        let time_rules = TimeRules {
+            max_skew_ms: as_ms(config.max_skew),
+            freshness_ms: scenario.freshness_ms(),
+            max_validity_ms: as_ms(config.rules.max_validity),
+        };
+        // An object must remember a signed report until the time at which it is dated.
+        let max_signed_ahead_ms = time_rules.max_validity_ms.max(time_rules.max_skew_ms);
         Ok(Self {
             hooks: read_hooks(config)?,
             agent_rules: AgentRules {
                 agents_needed: Some(agents_needed),
                 ..config.agent_rules()
             },
-            max_skew_ms: as_ms(config.max_skew),
-            checks_signatures: config.signing_keys.is_some(),
-            max_validity_ms: as_ms(config.rules.max_validity),
+            time_rules,
+            max_ahead_ms: config.signing_keys.is_some().then_some(max_signed_ahead_ms),
             notifier_urls: config.notifier_urls.clone(),
             scenarios: InstalledScenarios::new(
                 &config.installed_scenarios,

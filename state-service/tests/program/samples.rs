@@ -110,3 +110,36 @@ fn validate_says_which_mapping_is_used_where() {
         assert_eq!(said.contains("warning"), expected.contains("warning"));
     }
 }
+
+#[test]
+fn a_backtest_rejects_the_samples_that_the_service_would_reject() {
+    let sample = |host: &str| {
+        serde_json::json!({"level": 12, "hosts": host, "at": "2026-01-31T12:00:00Z"}).to_string()
+    };
+    for (flags, sample, expected) in [
+        (
+            "",
+            sample(&"a".repeat(513)),
+            "513 bytes, more than the 512 allowed",
+        ),
+        ("", sample(".."), "the object id is a dot or two"),
+        (
+            " --max-object-id-bytes=2",
+            sample("web"),
+            "3 bytes, more than the 2 allowed",
+        ),
+        (
+            " --max-record-bytes=20",
+            sample("web"),
+            "more than the 20 allowed: write a shorter text",
+        ),
+    ] {
+        let args = format!("backtest --mapping ids.toml samples.json{flags}");
+        let (code, said) = run(&args, sample.as_bytes());
+        assert!(
+            said.starts_with("line 1: rejected: ") && said.contains(expected),
+            "{said}"
+        );
+        assert_eq!(code, Some(1), "{said}");
+    }
+}

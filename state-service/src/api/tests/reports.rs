@@ -226,19 +226,14 @@ async fn firehose_gets_the_answer_that_it_needs_and_a_threshold_for_requests_is_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_queries_in_a_report_are_hidden_once_all_instances_can_do_that() {
-    use common::schema::{Capability, urls::hide_queries};
-
+async fn the_queries_in_a_report_are_hidden() {
     let app = TestApp::start(&[]).await;
     let url = "shop.example/up?key=k7";
-    let needed = Capability::HiddenQueries.layout();
-    for (layout, expected) in [(needed - 1, url.into()), (needed, hide_queries(url))] {
-        app.instances[OTHER].set_layout(layout);
-        // The error shows what would have been written.
-        let fields = json!({"verdict": url});
-        let answer = app
-            .call("POST /v1/objects/shop.example/reports", report(&fields))
-            .await;
-        assert!(answer.body.to_string().contains(&*expected), "{answer:?}");
-    }
+    // The error shows what would have been written.
+    let fields = json!({"verdict": url});
+    let answer = app
+        .call("POST /v1/objects/shop.example/reports", report(&fields))
+        .await;
+    let hidden = common::schema::urls::hide_queries(url);
+    assert!(answer.body.to_string().contains(&*hidden), "{answer:?}");
 }

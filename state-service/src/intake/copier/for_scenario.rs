@@ -6,7 +6,6 @@ use common::{
     kafka::{native::last_header, partitioner::partition_of, signature},
     process::time::now_ms,
 };
-use engine::service::Rejected;
 use mappings::MonitorWarning;
 use rdkafka::{
     Message as _,
@@ -21,15 +20,14 @@ use super::{
 use crate::{
     health::senders::{Sender, SenderLog},
     intake::{
-        admission::SourceReport,
+        admission::{Admission, AdmittedReport},
         requests::log_warning,
-        sources::{FoundReport, SourceReader, Sources},
+        sources::{AdmittedRecord, SourceReader, Sources},
     },
-    objects::{ObjectService, encoder::ReportOrigin},
 };
 
 pub(crate) struct ForScenario {
-    objects: Arc<ObjectService>,
+    admission: Admission,
     senders: Arc<SenderLog>,
     /// Number of partitions of the application's state.
     partitions: u32,
@@ -38,38 +36,30 @@ pub(crate) struct ForScenario {
     written_ms: Vec<i64>,
 }
 
-/// The content of a record, after the scenario's checks.
-#[derive(Default)]
-struct CheckedRecord {
-    reports: Vec<SourceReport>,
-    rejected: Option<Rejected>,
-    warnings: Vec<MonitorWarning>,
-}
-
 impl Meaning for ForScenario {
     fn copies(
         &mut self,
         original: &Original<'_>,
         history: Option<&History>,
     ) -> anyhow::Result<Copies> {
-        let mut checked = self.check(original)?;
+        let mut admitted = self.admit(original)?;
         self.written_ms[original.source] = original.time.best_ms(None);
         if let Some(history) = history {
-            checked.reports.retain(|report| {
-                history.still_counts(original.place(), report, &self.objects.check_of(report))
-            });
+            admitted
+                .reports
+                .retain(|report| history.still_counts(original.place(), report));
             let timestamp_ms = original.time.timestamp_ms;
-            checked
+            admitted
                 .rejected
                 .take_if(|_| history.is_too_old(timestamp_ms));
         }
-        for warning in &checked.warnings {
+        for warning in &admitted.warnings {
             self.warn(warning);
         }
-        let reports = checked.reports.into_iter();
+        let reports = admitted.reports.into_iter();
         Ok(Copies {
             records: reports.map(|one| self.copy_of(one, original)).collect(),
-            rejected: checked.rejected,
+            rejected: admitted.rejected,
         })
     }
 
@@ -83,13 +73,13 @@ impl Meaning for ForScenario {
     }
 
     fn own_time_ms(&mut self, original: &Original<'_>) -> Option<i64> {
-        let observed_at_ms = self.check(original).ok()?.reports.first()?.observed_at_ms;
+        let observed_at_ms = self.admit(original).ok()?.reports.first()?.observed_at_ms;
         // A report in JSON that names no time has got the one that we have estimated.
         Some(observed_at_ms).filter(|at_ms| *at_ms != original.time.best_ms(None))
     }
 
     fn history_ms(&self) -> Option<i64> {
-        Some(self.objects.scenario.freshness_ms())
+        Some(self.admission.scenario.freshness_ms())
     }
 
     fn add_to_history(
@@ -97,8 +87,8 @@ impl Meaning for ForScenario {
         original: &Original<'_>,
         history: &mut History,
     ) -> anyhow::Result<()> {
-        for report in self.check(original)?.reports {
-            history.add(original.place(), &report, &self.objects.check_of(&report));
+        for report in self.admit(original)?.reports {
+            history.add(original.place(), &report);
         }
         Ok(())
     }
@@ -106,17 +96,16 @@ impl Meaning for ForScenario {
 
 impl ForScenario {
     pub(crate) fn factory(
-        objects: &Arc<ObjectService>,
+        admission: Admission,
         senders: &Arc<SenderLog>,
         sources: &Arc<Sources>,
         partitions: u32,
     ) -> NewMeaning {
-        let objects = Arc::clone(objects);
         let senders = Arc::clone(senders);
         let sources = Arc::clone(sources);
         Arc::new(move || {
             Box::new(Self {
-                objects: Arc::clone(&objects),
+                admission: admission.clone(),
                 senders: Arc::clone(&senders),
                 partitions,
                 reader: SourceReader::new(Arc::clone(&sources)),
@@ -125,37 +114,15 @@ impl ForScenario {
         })
     }
 
-    fn check(&mut self, original: &Original<'_>) -> anyhow::Result<CheckedRecord> {
+    fn admit(&mut self, original: &Original<'_>) -> anyhow::Result<AdmittedRecord> {
         let Some(record) = original.as_foreign() else {
-            return Ok(CheckedRecord::default());
+            return Ok(AdmittedRecord::default());
         };
-        let objects = &self.objects;
-        let content = self
-            .reader
-            .read(original.source, &record, objects.event_timing());
-        let mut checked = CheckedRecord {
-            reports: Vec::new(),
-            rejected: content.rejected,
-            warnings: content.warnings,
-        };
-        for (index, found) in content.reports.into_iter().enumerate() {
-            let report = match found {
-                FoundReport::Avro(writer, datum) => {
-                    objects.check_source_avro(record.value, writer, datum)
-                }
-                FoundReport::Fields(fields) => {
-                    let offset = original.message.offset();
-                    let origin =
-                        ReportOrigin::of_record(&record, offset, index, content.has_bad_bytes);
-                    objects.check_source_fields(fields, &origin)?
-                }
-            };
-            match report {
-                Ok(report) => checked.reports.push(report),
-                Err(why) => _ = checked.rejected.get_or_insert(why),
-            }
-        }
-        Ok(checked)
+        let timing = self.admission.event_timing();
+        let content = self.reader.read(original.source, &record, timing);
+        content.admit_each(&record, original.message.offset(), |report, origin| {
+            self.admission.admit(report, origin)
+        })
     }
 
     fn warn(&self, warning: &MonitorWarning) {
@@ -166,7 +133,7 @@ impl ForScenario {
     }
 
     /// Of the record's headers, only the signature is kept.
-    fn copy_of(&self, report: SourceReport, original: &Original<'_>) -> RecordCopy {
+    fn copy_of(&self, report: AdmittedReport, original: &Original<'_>) -> RecordCopy {
         let mut headers = OwnedHeaders::new_with_capacity(2);
         if let Some(value) = last_header(&original.message, signature::HEADER) {
             headers = headers.insert(Header {

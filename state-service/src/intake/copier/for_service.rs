@@ -19,8 +19,9 @@ use super::{
     original::Original,
 };
 use crate::intake::{
+    admission::IncomingReport,
     requests::log_warning,
-    sources::{COMMAND_PREFIX, FoundReport, SourceReader, Sources},
+    sources::{COMMAND_PREFIX, SourceReader, Sources},
 };
 
 /// The header that tells a service from which topic a record was copied.
@@ -94,7 +95,7 @@ impl ForService {
         content.warnings.iter().for_each(log_warning);
         copies.rejected = content.rejected;
         for found in content.reports {
-            if let FoundReport::Fields(fields) = found {
+            if let IncomingReport::Fields(fields) = found {
                 self.add(as_json(fields), original, copies);
             }
         }

@@ -10,10 +10,10 @@ use std::{
     hash::{BuildHasher as _, RandomState},
 };
 
-use common::{kafka, schema::CheckFields};
+use common::kafka;
 
 use super::topic::{Offsets, SourceTopic};
-use crate::intake::admission::SourceReport;
+use crate::intake::admission::AdmittedReport;
 
 /// Maximum number of votes whose latest report is searched for. All reports of further votes are copied.
 const MAX_VOTES: usize = 1_000_000;
@@ -97,8 +97,8 @@ impl History {
     }
 
     /// Call this for each report of the history, before the first call of [`Self::still_counts`].
-    pub(super) fn add(&mut self, place: Place, report: &SourceReport, check: &CheckFields) {
-        let vote = self.vote_of(report, check);
+    pub(super) fn add(&mut self, place: Place, report: &AdmittedReport) {
+        let vote = self.vote_of(report);
         let is_latest = match self.latest.get(&vote) {
             Some(latest) => report.observed_at_ms >= latest.observed_at_ms,
             None => self.latest.len() < MAX_VOTES,
@@ -113,35 +113,34 @@ impl History {
     }
 
     /// Did the report count at the first start?
-    pub(super) fn still_counts(
-        &self,
-        place: Place,
-        report: &SourceReport,
-        check: &CheckFields,
-    ) -> bool {
-        let latest = self.latest.get(&self.vote_of(report, check));
+    pub(super) fn still_counts(&self, place: Place, report: &AdmittedReport) -> bool {
+        let latest = self.latest.get(&self.vote_of(report));
         let has_later = latest.is_some_and(|latest| {
             latest.observed_at_ms > report.observed_at_ms && latest.place != place
         });
         // Events add up, instead of replacing each other.
-        let is_replaced = has_later && check.events_needed.is_none();
+        let is_replaced = has_later && report.check.events_needed.is_none();
         let usual_expiry_ms = report.observed_at_ms.saturating_add(self.freshness_ms);
-        let expiry_ms = check.valid_until_ms.unwrap_or(usual_expiry_ms);
+        let expiry_ms = report.check.valid_until_ms.unwrap_or(usual_expiry_ms);
         let margin_ms = MAX_COPY_DELAY_MS.min(self.freshness_ms / 4);
         !is_replaced && expiry_ms > self.start.at_ms + margin_ms
     }
 
-    fn vote_of(&self, report: &SourceReport, check: &CheckFields) -> u64 {
+    fn vote_of(&self, report: &AdmittedReport) -> u64 {
         self.hasher
-            .hash_one((&report.object, &report.agent, &check.check_id))
+            .hash_one((&report.object, &report.agent, &report.check.check_id))
     }
 }
 
 #[test]
 fn only_the_latest_report_of_each_vote_counts_while_it_is_fresh() {
+    use common::schema::CheckFields;
+
     const NOW: i64 = 1_000_000;
-    let report = |agent: &str, age_s: i64| SourceReport {
+    let report = |agent: &str, age_s: i64, check: &CheckFields| AdmittedReport {
         object: "bank".to_owned(),
+        other_spelling: None,
+        check: check.clone(),
         agent: agent.to_owned(),
         observed_at_ms: NOW - age_s * 1_000,
         value: Vec::new(),
@@ -153,24 +152,24 @@ fn only_the_latest_report_of_each_vote_counts_while_it_is_fresh() {
     let mut event = CheckFields::default();
     event.events_needed = Some(3);
     let cases = [
-        (report("a", 20), &plain, true),
-        (report("a", 30), &plain, false),
-        (report("a", 40), &named, true),
-        (report("b", 55), &plain, false),
-        (report("c", 90), &lasting, true),
-        (report("d", 20), &event, true),
-        (report("d", 10), &event, true),
+        (report("a", 20, &plain), true),
+        (report("a", 30, &plain), false),
+        (report("a", 40, &named), true),
+        (report("b", 55, &plain), false),
+        (report("c", 90, &lasting), true),
+        (report("d", 20, &event), true),
+        (report("d", 10, &event), true),
     ];
     let start = FirstStart {
         at_ms: NOW,
         ends: Offsets::new(),
     };
     let mut history = History::new(start, 60_000);
-    for (offset, (report, check, _)) in (0..).zip(&cases) {
-        history.add((0, offset), report, check);
+    for (offset, (report, _)) in (0..).zip(&cases) {
+        history.add((0, offset), report);
     }
-    for (offset, (report, check, counts)) in (0..).zip(&cases) {
-        let found = history.still_counts((0, offset), report, check);
+    for (offset, (report, counts)) in (0..).zip(&cases) {
+        let found = history.still_counts((0, offset), report);
         assert_eq!(found, *counts, "case {offset}");
     }
 }

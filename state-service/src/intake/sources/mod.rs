@@ -8,12 +8,14 @@ use std::sync::Arc;
 use engine::scenario::{ForeignRecord, Scenario};
 use mappings::{HookOptions, Hooks, Mapping, fields::Fields};
 
+mod admitted;
 mod json_schemas;
 mod reader;
 mod setting;
 
+pub(crate) use admitted::AdmittedRecord;
 pub(crate) use json_schemas::JsonSchemas;
-pub(crate) use reader::{COMMAND_PREFIX, FoundReport, SourceReader};
+pub(crate) use reader::{COMMAND_PREFIX, SourceReader};
 pub(crate) use setting::SourceSetting;
 
 /// [`Scenario::reports_in`], without the scenario's type.

@@ -2,11 +2,7 @@
 
 use std::{mem::take, sync::Arc};
 
-use common::{
-    avro::{Schema, recording},
-    kafka::tick,
-    process::panics,
-};
+use common::{avro::recording, kafka::tick, process::panics};
 use engine::{
     scenario::ForeignRecord,
     service::{Reason, Rejected},
@@ -18,22 +14,15 @@ use mappings::{
 use voting::scenario::Payload;
 
 use super::Sources;
-use crate::intake::requests::MAX_REPORTS;
+use crate::intake::{admission::IncomingReport, requests::MAX_REPORTS};
 
 /// The names of the schemas of operators' commands start with this.
 pub(crate) const COMMAND_PREFIX: &str = "sharedstate.command.";
 
-/// A report that the scenario has not checked yet.
-pub(crate) enum FoundReport<'r> {
-    Fields(Fields<'r>),
-    /// The whole value is a report with this schema. It keeps its bytes, so that a signature stays valid.
-    Avro(&'r Schema, &'r [u8]),
-}
-
 /// What a record contains. Without reports and without an error, it is skipped.
 #[derive(Default)]
 pub(crate) struct RecordContent<'r> {
-    pub(crate) reports: Vec<FoundReport<'r>>,
+    pub(crate) reports: Vec<IncomingReport<'r>>,
     /// What is wrong with the record, or with the first of its items that cannot be read. Its other items still count.
     pub(crate) rejected: Option<Rejected>,
     /// Were bytes replaced, because they are not UTF-8?
@@ -42,7 +31,7 @@ pub(crate) struct RecordContent<'r> {
 }
 
 impl<'r> RecordContent<'r> {
-    fn of(reports: Result<Vec<FoundReport<'r>>, Rejected>) -> Self {
+    fn of(reports: Result<Vec<IncomingReport<'r>>, Rejected>) -> Self {
         match reports {
             Ok(reports) => Self {
                 reports,
@@ -119,12 +108,12 @@ impl SourceReader {
     fn without_mapping<'r>(
         &self,
         record: &'r ForeignRecord<'r>,
-    ) -> Result<Vec<FoundReport<'r>>, Rejected> {
+    ) -> Result<Vec<IncomingReport<'r>>, Rejected> {
         if is_command(record) {
             return Ok(Vec::new());
         }
         if let Some(reports) = self.by_scenario(record)? {
-            return Ok(reports.into_iter().map(FoundReport::Fields).collect());
+            return Ok(reports.into_iter().map(IncomingReport::Fields).collect());
         }
         match as_report(record) {
             Err(why) if why.reason == Reason::WrongMagicByte && record.key == Some(tick::KEY) => {
@@ -151,13 +140,22 @@ impl SourceReader {
     }
 }
 
-fn as_report<'r>(record: &'r ForeignRecord<'r>) -> Result<FoundReport<'r>, Rejected> {
+fn as_report<'r>(record: &'r ForeignRecord<'r>) -> Result<IncomingReport<'r>, Rejected> {
     match record.payload.as_ref().map_err(Rejected::clone)? {
-        Payload::Avro { schema, datum } => Ok(FoundReport::Avro(schema, datum)),
-        Payload::Text { text, .. } => json_fields(text).map(FoundReport::Fields).ok_or_else(|| {
-            let why = "the value is neither Avro in the Confluent wire format nor a JSON object";
-            Rejected::new(Reason::WrongMagicByte, why)
+        Payload::Avro { schema, datum } => Ok(IncomingReport::Avro {
+            value: record.value,
+            writer: schema,
+            datum,
         }),
+        Payload::Text { text, .. } => {
+            json_fields(text)
+                .map(IncomingReport::Fields)
+                .ok_or_else(|| {
+                    let why =
+                        "the value is neither Avro in the Confluent wire format nor a JSON object";
+                    Rejected::new(Reason::WrongMagicByte, why)
+                })
+        }
     }
 }
 
@@ -182,7 +180,7 @@ fn by_mapping<'r>(
         return Ok(content);
     }
     let mut on_report = |report: Result<Option<Fields<'static>>, String>| match report {
-        Ok(fields) => content.reports.extend(fields.map(FoundReport::Fields)),
+        Ok(fields) => content.reports.extend(fields.map(IncomingReport::Fields)),
         Err(why) if content.rejected.is_none() => {
             content.rejected = Some(malformed(format!("mapping {}: {why}", mapping.name)));
         }

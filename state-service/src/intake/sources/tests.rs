@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 use tempfile::TempDir;
 
 use super::*;
+use crate::intake::admission::IncomingReport;
 
 engine::verdicts! {
     enum Host { Clean = "CLEAN" Normal, Compromised = "COMPROMISED" Critical }
@@ -46,12 +47,12 @@ fn reader(mapping: &str) -> SourceReader {
 fn found_in(reader: &mut SourceReader, record: &ForeignRecord<'_>) -> Vec<String> {
     let content = reader.read(0, record, EventTiming::Live);
     let reports = content.reports.into_iter().map(|found| match found {
-        FoundReport::Fields(fields) => {
+        IncomingReport::Fields(fields) => {
             let values = Map::from(fields).into_values();
             let words = values.map(|value| value.to_string().replace('"', ""));
             Vec::from_iter(words).join(" ")
         }
-        FoundReport::Avro(schema, _) => schema.name.clone(),
+        IncomingReport::Avro { writer, .. } => writer.name.clone(),
     });
     let error = content.rejected.map(|rejected| rejected.detail);
     reports.chain(error).collect()

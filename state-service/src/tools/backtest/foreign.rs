@@ -3,18 +3,15 @@
 use std::{fmt, sync::Arc};
 
 use anyhow::{Result, anyhow};
-use common::{avro::Schema, process::text::printable};
+use common::process::text::printable;
 use engine::scenario::{ForeignRecord, Scenario};
-use mappings::{EventTiming, Hooks, fields::Fields};
+use mappings::{EventTiming, Hooks};
 use serde::Serialize;
 
 use super::ReplayFactory;
-use crate::{
-    intake::{
-        admission::SourceReport,
-        sources::{FoundReport, SourceReader, SourceSetting, Sources},
-    },
-    objects::encoder::{ReportEncoder, ReportOrigin, STORED_NAMES, complete},
+use crate::intake::{
+    admission::Admission,
+    sources::{AdmittedRecord, SourceReader, SourceSetting, Sources},
 };
 
 /// What has become of the records of a topic or a file.
@@ -38,13 +35,13 @@ impl RecordCounts {
         }
     }
 
-    pub(super) fn add(&mut self, read: &ReadRecord) {
+    pub(super) fn add(&mut self, read: &AdmittedRecord) {
         self.records += 1;
         self.reports += read.reports.len() as u64;
         self.skipped += u64::from(read.reports.is_empty() && read.rejected.is_none());
         self.rejected += u64::from(read.rejected.is_some());
         if self.first_error.is_none() {
-            self.first_error.clone_from(&read.rejected);
+            self.first_error = read.rejected.as_ref().map(|why| why.detail.clone());
         }
     }
 }
@@ -63,107 +60,39 @@ impl fmt::Display for RecordCounts {
     }
 }
 
-/// What a record contains.
-#[derive(Default)]
-pub(super) struct ReadRecord {
-    pub(super) reports: Vec<SourceReport>,
-    /// Why the service would write a dead letter.
-    pub(super) rejected: Option<String>,
-    pub(super) warnings: Vec<String>,
-}
-
-pub(super) struct ForeignReader<S: Scenario> {
+pub(super) struct ForeignReader {
     pub(super) reader: SourceReader,
-    /// For the new rules, and for today's, which may accept what the new ones reject.
-    encoders: [ReportEncoder<S>; 2],
-    schema_ids: [Option<u32>; 2],
+    by_new_rules: Admission,
+    by_todays_rules: Admission,
 }
 
-impl<S: Scenario> ForeignReader<S> {
-    pub(super) fn new(
+impl ForeignReader {
+    pub(super) fn new<S: Scenario>(
         factory: &ReplayFactory<'_, S>,
         settings: &[SourceSetting],
         hooks: &Hooks,
     ) -> Result<Self> {
-        let (of_new, schema_ids) = factory.encoder(1)?;
-        let (of_today, _) = factory.encoder(0)?;
         let sources = Sources::open(settings, hooks, S::name());
         let sources = sources.map_err(|errors| anyhow!(errors.join("; ")))?;
-        let sources = sources.with_scenario(Arc::clone(&of_new.scenario));
+        let sources = sources.with_scenario(Arc::new(factory.scenario(1)));
         Ok(Self {
             reader: SourceReader::new(Arc::new(sources)),
-            encoders: [of_new, of_today],
-            schema_ids,
+            by_new_rules: factory.admission(1)?,
+            by_todays_rules: factory.admission(0)?,
         })
     }
 
-    /// `source` is the index of the record's topic.
+    /// `source` is the index of the record's topic. A report is kept if either of the rules admit it.
     pub(super) fn read(
         &mut self,
         source: usize,
         record: &ForeignRecord<'_>,
         offset: i64,
-    ) -> ReadRecord {
+    ) -> Result<AdmittedRecord> {
         let content = self.reader.read(source, record, EventTiming::Live);
-        let mut read = ReadRecord {
-            reports: Vec::new(),
-            rejected: content.rejected.map(|rejected| rejected.detail),
-            warnings: content.warnings.iter().map(ToString::to_string).collect(),
-        };
-        for (index, found) in content.reports.into_iter().enumerate() {
-            let report = match found {
-                FoundReport::Fields(fields) => {
-                    let origin =
-                        ReportOrigin::of_record(record, offset, index, content.has_bad_bytes);
-                    self.encode(fields, &origin)
-                }
-                FoundReport::Avro(writer, datum) => {
-                    self.identify(record.value, writer.branch(datum))
-                }
-            };
-            match report {
-                Ok(report) => read.reports.push(report),
-                Err(why) => _ = read.rejected.get_or_insert(why),
-            }
-        }
-        read
-    }
-
-    fn encode(
-        &self,
-        mut fields: Fields<'_>,
-        origin: &ReportOrigin<'_>,
-    ) -> Result<SourceReport, String> {
-        complete(&mut fields, origin);
-        fields.hide_queries(&STORED_NAMES);
-        self.by_either_rules(|encoder| {
-            let encoded = encoder.encode(fields.clone(), &|_| false, self.schema_ids);
-            encoded.map(Into::into).map_err(|why| why.to_string())
+        content.admit_each(record, offset, |report, origin| {
+            let admitted = self.by_new_rules.admit(report.clone(), origin);
+            admitted.or_else(|why| self.by_todays_rules.admit(report, origin).or(Err(why)))
         })
-    }
-
-    fn identify(
-        &self,
-        value: &[u8],
-        (writer, datum): (&Schema, &[u8]),
-    ) -> Result<SourceReport, String> {
-        self.by_either_rules(|encoder| {
-            let identified = encoder.codecs.identify(&encoder.scenario, writer, datum);
-            let (object, agent, observed_at_ms) = identified.map_err(|why| why.detail)?;
-            Ok(SourceReport {
-                object,
-                agent,
-                observed_at_ms,
-                value: value.to_vec(),
-            })
-        })
-    }
-
-    fn by_either_rules(
-        &self,
-        check: impl Fn(&ReportEncoder<S>) -> Result<SourceReport, String>,
-    ) -> Result<SourceReport, String> {
-        let [of_new, of_today] = &self.encoders;
-        check(of_new).or_else(|why| check(of_today).map_err(|_| why))
     }
 }

@@ -7,7 +7,7 @@ use std::{
 use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser};
 use common::{
-    avro::Encoder,
+    avro::{Encoder, Schema},
     process::{
         config::{Validate, parse_part, program, texts_of_part},
         output, private_files,
@@ -27,10 +27,11 @@ use voting::{audit::replay::Replay, processor::Codecs};
 
 use super::offline::{OfflineApp, OfflineArgs, encoder};
 use crate::{
-    intake::sources::SourceSetting,
+    intake::{admission::Admission, sources::SourceSetting},
     objects::{
         encoder::ReportEncoder,
         incidents::rules::{RuleFlags, as_ms},
+        scenario::TypedScenario,
     },
 };
 
@@ -331,11 +332,16 @@ impl<S: Scenario> ReplayFactory<'_, S> {
         needs(self.rules[0]).max(needs(self.rules[1]))
     }
 
-    /// The encoder of reports for today's rules (0) or the new ones (1), with the schema ids that it needs.
-    fn encoder(&self, side: usize) -> anyhow::Result<(ReportEncoder<S>, [Option<u32>; 2])> {
+    /// The scenario with today's rules (0) or the new ones (1).
+    fn scenario(&self, side: usize) -> S {
+        S::new(self.rules[side].scenario.clone())
+    }
+
+    /// The encoder of reports for today's rules (0) or the new ones (1), with the schemas for checks and for windows.
+    fn encoder(&self, side: usize) -> anyhow::Result<(ReportEncoder<S>, [Arc<Schema>; 2])> {
         let (registry, checks) = (&self.application.registry, self.codecs.checks());
         let encoder = ReportEncoder {
-            scenario: Arc::new(S::new(self.rules[side].scenario.clone())),
+            scenario: Arc::new(self.scenario(side)),
             codecs: Arc::clone(&self.codecs),
             reports: Encoder::new(registry.remember(SCHEMA_IDS[0], S::report_schema())?),
         };
@@ -343,7 +349,19 @@ impl<S: Scenario> ReplayFactory<'_, S> {
             registry.remember(SCHEMA_IDS[1], checks.schema())?,
             registry.remember(SCHEMA_IDS[2], checks.window_schema())?,
         ];
-        Ok((encoder, schemas.map(|schema| Some(schema.id))))
+        Ok((encoder, schemas))
+    }
+
+    /// Admits reports as a service with today's rules (0) or the new ones (1) would.
+    fn admission(&self, side: usize) -> anyhow::Result<Admission> {
+        let (encoder, [checks_schema, window_schema]) = self.encoder(side)?;
+        Ok(Admission {
+            scenario: Arc::new(TypedScenario(encoder)),
+            checks_schema: Arc::new(checks_schema.into()),
+            window_schema: Arc::new(window_schema.into()),
+            limits: self.limits,
+            max_ahead_ms: None,
+        })
     }
 
     fn replay(&self, side: usize, partition: u32, partitions: u32) -> anyhow::Result<Replay<S>> {

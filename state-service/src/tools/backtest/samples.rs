@@ -24,17 +24,20 @@ use serde_json::{Map, Value, json};
 
 use super::{
     ReplayFactory,
-    foreign::{ForeignReader, ReadRecord, RecordCounts},
+    foreign::{ForeignReader, RecordCounts},
     logs,
 };
 use crate::{
-    intake::{admission::SourceReport, sources::SourceSetting},
+    intake::{
+        admission::AdmittedReport,
+        sources::{AdmittedRecord, SourceSetting},
+    },
     tools::offline::time,
 };
 
 struct SampleReader<'f, S: Scenario> {
     factory: &'f ReplayFactory<'f, S>,
-    foreign: ForeignReader<S>,
+    foreign: ForeignReader,
     mapping: &'f Mapping,
     is_for_json: bool,
     /// The fields that the mapping reads, and that no sample has had so far. They may be misspelt.
@@ -87,7 +90,7 @@ impl<S: Scenario> SampleReader<'_, S> {
     fn show_file(&mut self, path: &Path) -> Result<RecordCounts> {
         let mut counts = RecordCounts::named(&path.display().to_string());
         let mut chunks = Chunks::new(logs::open(path, &ProgressBar::hidden())?, CHUNK_BYTES);
-        while let Some(chunk) = chunks.next()? {
+        while let Some(chunk) = chunks.next_chunk()? {
             self.show_chunk(&chunk, &mut counts)?;
         }
         Ok(counts)
@@ -102,7 +105,7 @@ impl<S: Scenario> SampleReader<'_, S> {
             line += count_lines(&chunk.text[counted..place.start]);
             counted = place.start;
             let record = ForeignRecord::new(&self.mapping.name, &chunk.text[place], now_ms());
-            let read = self.foreign.read(0, &record, 0);
+            let read = self.foreign.read(0, &record, 0)?;
             counts.add(&read);
             self.show_record((&counts.name, line), record.value, &read)?;
         }
@@ -113,12 +116,14 @@ impl<S: Scenario> SampleReader<'_, S> {
         &self,
         (file, line): (&str, u64),
         value: &[u8],
-        read: &ReadRecord,
+        read: &AdmittedRecord,
     ) -> Result<()> {
         let reports = read.reports.iter().map(|report| self.fields_of(report));
         let reports: Vec<_> = reports.collect::<Result<_>>()?;
+        let rejected = read.rejected.as_ref().map(|why| &why.detail);
+        let warnings = Vec::from_iter(read.warnings.iter().map(ToString::to_string));
         if self.is_for_json {
-            let all = json!({"file": file, "line": line, "reports": reports, "rejected": read.rejected, "warnings": read.warnings});
+            let all = json!({"file": file, "line": line, "reports": reports, "rejected": rejected, "warnings": warnings});
             output::say(all.to_string());
             return Ok(());
         }
@@ -126,11 +131,11 @@ impl<S: Scenario> SampleReader<'_, S> {
         let mut results = Vec::from_iter(reports.map(|(report, fields)| {
             format!("{} UTC {}", time(report.observed_at_ms), json!(fields))
         }));
-        results.extend(read.rejected.iter().map(|why| format!("rejected: {why}")));
+        results.extend(rejected.map(|why| format!("rejected: {why}")));
         if results.is_empty() {
             results.push(self.skipped(value));
         }
-        results.extend(read.warnings.iter().map(|why| format!("warning: {why}")));
+        results.extend(warnings.iter().map(|why| format!("warning: {why}")));
         for result in results {
             output::say(format!("line {line}: {}", printable(&result)));
         }
@@ -148,7 +153,7 @@ impl<S: Scenario> SampleReader<'_, S> {
     }
 
     /// The fields that the stored report would have, without the empty ones and the generated sequence number.
-    fn fields_of(&self, report: &SourceReport) -> Result<Map<String, Value>> {
+    fn fields_of(&self, report: &AdmittedReport) -> Result<Map<String, Value>> {
         let schema = self.factory.application.schema_of(&report.value)?;
         let datum = &report.value[wire::HEADER_LEN..];
         let json = schema.map_err(|why| anyhow!(why))?.to_json_text(datum)?;

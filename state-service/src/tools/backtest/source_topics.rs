@@ -15,13 +15,16 @@ use engine::scenario::{ForeignRecord, Scenario};
 
 use super::{
     ReplayFactory,
-    foreign::{ForeignReader, ReadRecord, RecordCounts},
+    foreign::{ForeignReader, RecordCounts},
     sorted_replay::SortedReplay,
     sorter::RecordedReport,
     sources::ReplayResult,
 };
 use crate::{
-    intake::{admission::SourceReport, sources::JsonSchemas},
+    intake::{
+        admission::AdmittedReport,
+        sources::{AdmittedRecord, JsonSchemas},
+    },
     objects::incidents::rules::as_ms,
 };
 
@@ -30,7 +33,7 @@ const PACE_RECORDS: u64 = 1_000;
 
 struct SourceReplay<'f, S: Scenario> {
     factory: &'f ReplayFactory<'f, S>,
-    foreign: ForeignReader<S>,
+    foreign: ForeignReader,
     json: JsonSchemas,
     sorted: SortedReplay<'f, S>,
     /// The period with its warm-up, in ms since 1970.
@@ -41,7 +44,7 @@ struct SourceReplay<'f, S: Scenario> {
 /// can be written long after its observation.
 pub(super) fn replay<'f, S: Scenario>(
     factory: &'f ReplayFactory<'f, S>,
-    foreign: ForeignReader<S>,
+    foreign: ForeignReader,
     from_ms: i64,
     time: Range<i64>,
 ) -> Result<ReplayResult> {
@@ -95,15 +98,15 @@ impl<S: Scenario> SourceReplay<'_, S> {
         source: usize,
         record: &TopicRecord,
         written_ms: i64,
-    ) -> Result<ReadRecord> {
+    ) -> Result<AdmittedRecord> {
         let Some(value) = &record.value else {
-            return Ok(ReadRecord::default());
+            return Ok(AdmittedRecord::default());
         };
         let schema = self.schema_of(value)?;
         let key = record.key.as_deref();
         let foreign =
             ForeignRecord::with_schema(&record.topic, key, value, schema.as_ref(), written_ms);
-        Ok(self.foreign.read(source, &foreign, record.offset))
+        self.foreign.read(source, &foreign, record.offset)
     }
 
     /// `None` if the value is not framed, or is JSON.
@@ -117,7 +120,7 @@ impl<S: Scenario> SourceReplay<'_, S> {
     }
 
     /// A report from a fast clock counts from the time at which its record was written, as in the service.
-    fn add(&mut self, report: SourceReport, written_ms: i64) -> Result<()> {
+    fn add(&mut self, report: AdmittedReport, written_ms: i64) -> Result<()> {
         let latest_ms = written_ms.saturating_add(as_ms(self.factory.max_skew));
         let at_ms = match report.observed_at_ms > latest_ms {
             true => written_ms,

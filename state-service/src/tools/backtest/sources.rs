@@ -238,7 +238,9 @@ pub(super) fn recording<S: Scenario>(
         Some("-") => Box::new(BufReader::new(io::stdin())),
         _ => Box::new(BufReader::new(File::open(path)?)),
     })?;
-    let [(of_today, ids), (of_new, _)] = [factory.encoder(0)?, factory.encoder(1)?];
+    let (of_today, schemas) = factory.encoder(0)?;
+    let (of_new, _) = factory.encoder(1)?;
+    let ids = schemas.map(|schema| Some(schema.id));
     let values = RecordedValues::<S::Report>::new(S::report_schema())?;
     let mut sorted = SortedReplay::new(factory)?;
     for (line, number) in lines.zip(1_u64..) {

@@ -24,7 +24,11 @@ use super::{
     votes::{SortedVote, SortedVotes, Wanted},
 };
 use crate::{
-    objects::encoder::ReportEncoder,
+    intake::{
+        admission::{Admission, IncomingReport},
+        origin::ReportOrigin,
+    },
+    objects::ObjectError,
     tools::backtest::{ReplayFactory, sources::BlockingLookup},
 };
 
@@ -89,8 +93,8 @@ pub(super) struct Player<'p, S: Scenario> {
     files: &'p LogFiles,
     votes: &'p SortedVotes,
     levels: &'p Levels,
-    encoder: ReportEncoder<S>,
-    schema_ids: [Option<u32>; 2],
+    admission: Admission,
+    counts_together: bool,
     /// The most reports that one trial has lost: refused by the scenario, with the last reason, and as dead letters.
     refused: (u64, String),
     rejected: u64,
@@ -113,22 +117,21 @@ impl<'p, S: Scenario> Player<'p, S> {
         votes: &'p SortedVotes,
         levels: &'p Levels,
     ) -> Result<Self> {
-        let (encoder, schema_ids) = factory.encoder(1)?;
         Ok(Self {
             factory,
             mappings,
             files,
             votes,
             levels,
-            encoder,
-            schema_ids,
+            admission: factory.admission(1)?,
+            counts_together: factory.scenario(1).vote_of_combined_events().is_some(),
             refused: (0, String::new()),
             rejected: 0,
         })
     }
 
     pub(super) fn counts_together(&self) -> bool {
-        self.encoder.scenario.vote_of_combined_events().is_some()
+        self.counts_together
     }
 
     /// Leaves out the lines of the `known` incidents, which saves most of the work.
@@ -280,17 +283,21 @@ impl<'p, S: Scenario> Player<'p, S> {
             run.offset += 1;
             let mut fields = self.mappings.report_of(vote);
             fields.add_missing("sequence", run.offset);
-            let report = match self.encoder.encode(fields, &|_| false, self.schema_ids) {
+            let origin = ReportOrigin::unknown(at_ms);
+            let report = match self
+                .admission
+                .admit(IncomingReport::Fields(fields), &origin)
+            {
                 Ok(report) => report,
                 Err(why) => {
-                    run.refused = (run.refused.0 + 1, why.to_string());
+                    run.refused = (run.refused.0 + 1, ObjectError::from(why).to_string());
                     continue;
                 }
             };
             let record = SourceRecord {
                 offset: run.offset,
                 timestamp_ms: Some(at_ms),
-                key: Some(report.object.as_bytes()),
+                key: Some(report.object_as_sent().as_bytes()),
                 value: Some(&report.value),
             };
             let mut schemas = BlockingLookup(&self.factory.application.registry);

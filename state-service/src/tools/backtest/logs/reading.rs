@@ -157,7 +157,7 @@ fn cut_files(files: &LogFiles, to_threads: SyncSender<Job>) -> Result<Vec<String
         let text = open(&file.path, &progress).with_context(|| path.to_string())?;
         let mut chunks = Chunks::new(text, CHUNK_BYTES);
         loop {
-            match chunks.next() {
+            match chunks.next_chunk() {
                 Ok(Some(chunk)) => to_threads
                     .send((number, chunk))
                     .ok()
