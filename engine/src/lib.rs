@@ -1,4 +1,5 @@
-//! Decides one trusted state for each object from the reports of many agents, exactly once, on Kafka.
+//! All that you need to write and test a scenario: a service that decides one trusted state for each object from the reports of
+//! many agents, exactly once, on Kafka.
 //!
 //! To build such a service, implement [`Scenario`](scenario::Scenario): say what a report means and how the votes
 //! decide. The engine stores the votes, expires those of silent agents, applies the commands of operators, and publishes
@@ -83,7 +84,8 @@
 //! | write a service that does not vote | [`service`] |
 //! | read published states, or send commands | [`schema`] |
 //!
-//! These four modules are the public API. The others are the implementation, and can change with any release.
+//! These four modules are the public API. This crate has only the test drivers, and does not know how a service is started or
+//! served. The implementation is in the crates `streams` and `voting`, whose other names can change with any release.
 
 pub mod testing;
 

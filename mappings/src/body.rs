@@ -8,25 +8,30 @@ use std::{
 use flate2::read::MultiGzDecoder;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{
-    HookRequest, Hooks, Mapping, MessageDigest, MonitorWarning, NoVote, RequestRule, Vote,
-    mapping::selectors::BodyItem,
+use crate::{
+    fields::Fields,
+    hooks::Hooks,
+    mapping::{Mapping, selectors::BodyItem},
     read::{
         NamedObject, Reading, objects_of,
+        repeats::MessageDigest,
+        request::HookRequest,
         senders::{agent_of, server_of},
-        warning::WarningCause,
+        vote::{NoVote, Vote},
+        warning::{MonitorWarning, WarningCause},
     },
     recognise::{Unpacked, unpack},
-    reduce::{Reduced, Reducer},
+    reduce::{Reduced, Reducer, requests::RequestRule},
     split::chunks::{CHUNK_BYTES, Chunks},
 };
-use crate::fields::Fields;
 
 /// Maximum number of warnings about one body.
 const MAX_WARNINGS: usize = 1_000;
 
+/// The body of a hook's request.
 #[derive(Debug, Clone, Copy)]
 pub enum HookBody<'b> {
+    /// The whole body.
     Text(&'b str),
     /// A log in gzip that is too large to be unpacked at once.
     Packed(&'b [u8]),
@@ -42,6 +47,7 @@ impl HookBody<'_> {
 pub struct MappedBody {
     /// The first warning of each kind for each agent, with the index of its item.
     pub warnings: Vec<(usize, MonitorWarning)>,
+    /// The agents whose items were understood.
     pub speakers: Speakers,
     /// A server's messages alone are no sign that its requests arrive.
     pub has_only_messages: bool,
@@ -54,6 +60,7 @@ pub struct MappedBody {
 pub struct Speakers(pub BTreeMap<String, BTreeSet<String>>);
 
 impl Speakers {
+    /// Notes an agent, and perhaps its sender, up to a limit.
     pub fn add(&mut self, agent: &str, sender: Option<String>) {
         /// Maximum number of agents, and of senders for each.
         const MAX_NAMES: usize = 100;
@@ -140,7 +147,7 @@ impl BodyReader<'_> {
         let mut chunks = Chunks::new(MultiGzDecoder::new(bytes), CHUNK_BYTES)
             .with_max_value_bytes(HookBody::MAX_LINE_BYTES);
         loop {
-            match chunks.next() {
+            match chunks.next_chunk() {
                 Ok(Some(chunk)) => self.read_text(&String::from_utf8_lossy(&chunk.text)),
                 Ok(None) => return,
                 Err(error) => self.refuse(format!("the rest of the body cannot be read: {error}")),

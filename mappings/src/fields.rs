@@ -63,6 +63,7 @@ impl<'j> Fields<'j> {
         }
     }
 
+    /// The value of the field with this name.
     pub fn get(&self, name: &str) -> Option<&Value> {
         let found = self.0.iter().find(|(given, _)| given == name);
         found.map(|(_, value)| value)

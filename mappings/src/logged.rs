@@ -4,19 +4,21 @@ use common::schema::events::EventDetails;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{
-    HookRequest, Hooks, Mapping, MonitorWarning, NoVote, Vote,
-    mapping::selectors::BodyItem,
+use crate::{
+    fields::Fields,
+    hooks::Hooks,
+    mapping::{Mapping, selectors::BodyItem},
     read::{
         NamedObject, Reading,
         busy_clients::PageRequest,
         objects_of,
         pages::is_page,
-        vote::{Event, Slot},
+        request::HookRequest,
+        vote::{Event, NoVote, Slot, Vote},
+        warning::MonitorWarning,
     },
     recognise::{Unpacked, unpack},
 };
-use crate::fields::Fields;
 
 /// What has become of a line of a log.
 pub struct LogLine<'m> {
@@ -24,18 +26,24 @@ pub struct LogLine<'m> {
     pub position: usize,
     /// The mapping that has understood it.
     pub mapping: Option<&'m Mapping>,
+    /// Its vote, or why it has none.
     pub vote: Result<Vote, NoVote>,
+    /// What is wrong with the sender's set-up.
     pub warning: Option<MonitorWarning>,
 }
 
 /// A vote without its agent, in a form that can be read back without copies.
 #[derive(Serialize, Deserialize)]
 pub struct LoggedVote<'v> {
+    /// The id of the object.
     pub site: &'v str,
     check: Option<&'v str>,
     verdict: &'v str,
+    /// In ms since 1970.
     pub observed_ms: i64,
+    /// When the vote ends, in ms since 1970, if the line says so.
     pub valid_until_ms: Option<i64>,
+    /// `None` if the line is a vote by itself.
     #[serde(borrow)]
     pub event: Option<LoggedEvent<'v>>,
     /// As JSON; empty if there are none.
@@ -44,6 +52,7 @@ pub struct LoggedVote<'v> {
 
 /// The fields are those of [`Event`].
 #[derive(Serialize, Deserialize)]
+#[expect(missing_docs, reason = "they are explained at `Event`")]
 pub struct LoggedEvent<'v> {
     pub needed: u8,
     pub within_ms: i64,
@@ -103,6 +112,7 @@ impl LoggedVote<'_> {
 }
 
 impl LoggedEvent<'_> {
+    /// Is it a request that makes the server work, and not a file that a page loads?
     pub fn is_page(&self) -> bool {
         is_page(self.path, self.status, self.is_attack)
     }

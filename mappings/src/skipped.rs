@@ -7,10 +7,10 @@ use std::borrow::Cow;
 
 use foldhash::HashMap;
 
-use super::{
-    HookRequest, Mapping, NoVote, Speakers,
-    mapping::selectors::BodyItem,
-    read::{check_not_skipped, senders::agent_of},
+use crate::{
+    body::Speakers,
+    mapping::{Mapping, selectors::BodyItem},
+    read::{check_not_skipped, request::HookRequest, senders::agent_of, vote::NoVote},
     split::document::Node,
 };
 

@@ -1,7 +1,10 @@
-//! The state service: runs a scenario on the engine, and serves the REST API.
+//! The state service: runs a scenario, and serves the REST API.
 //!
 //! To build your own state service, write a scenario and call `state_service::main::<MyScenario>()`. For a service that
 //! does not vote, see [`processor`].
+//!
+//! This crate does not know how votes decide, how a commit works, or how a tool's format is read: the crates `voting`, `streams` and
+//! `mappings` do. Start reading at `prepare` in `server/scenario.rs`, which connects the parts. `ARCHITECTURE.md` lists the folders.
 
 /// The allocator of Rust code, and on Linux also of librdkafka and RocksDB. The allocator of glibc is slow if one thread
 /// allocates memory and another frees it, and this happens for each message.

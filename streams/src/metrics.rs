@@ -74,6 +74,7 @@ metrics! {
 /// What an epoch adds to each counter. The counts belong to the epoch's outputs. So they reach the metrics with its commit,
 /// and are dropped with the outputs of an abort or a replay.
 #[derive(Debug, Default)]
+#[expect(missing_docs, reason = "each field is explained by its metric")]
 pub struct ResultCounts {
     pub transitions: u64,
     pub expired_votes: u64,

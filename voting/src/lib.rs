@@ -1,19 +1,24 @@
-//! The vote: one trusted state per object, decided by the latest report of each agent.
+//! Turns the reports of agents into one verdict for each object, and follows its incidents.
 //!
-//! Authors of scenarios need only [`scenario`]. The rest is for the program that hosts a scenario. Each folder imports
-//! only from those above it in this table, and from the lower layers of the [runtime](streams):
+//! This crate is one processor for [`streams`]. It does not know Kafka, HTTP, threads or the wall clock: the time is an argument, so the
+//! state is a function of the log and the rules. Authors of scenarios need only [`scenario`], which they find as `engine::scenario`.
+//! The rest can change with any release. Tests that need a test driver are in `engine/src/tests/voting`.
 //!
-//! | | |
+//! Start reading at `ScenarioProcessor::vote` in `processor/reports.rs`, which stores a report, and continue with
+//! `ObjectUpdate::finish` in `processor/update.rs`, which decides and publishes. Each folder imports only from those above it in this
+//! table:
+//!
+//! | folder | job |
 //! |---|---|
-//! | `votes` | What a vote is, and how the votes and checks of one object are stored. |
-//! | `rules` | Ready-made decisions: majority, k of n, histogram. |
-//! | [`scenario`] | The traits that a scenario implements. |
-//! | `silences` | The silences for patterns, and what they mean for one object. |
-//! | [`agents`] | What is known about agents, apart from their votes: activity, mutes and signatures. |
-//! | [`object`] | The state of one object, and its stored row. |
-//! | [`processor`] | Applies reports, commands and timers to objects, and publishes their states. |
-//! | `snapshot` | Converts rows to the lines of an export file, and back. |
-//! | [`audit`] | Replays past records, and verifies published states. |
+//! | [`votes`] | the latest report, the pace and the checks of each agent, and for how long they count |
+//! | `rules` | ready-made decisions: majority, k of n, histogram |
+//! | [`scenario`] | the trait that a scenario implements, and the case that its rule sees |
+//! | [`silences`] | the silences for patterns, and what they mean for one object |
+//! | [`agents`] | what is known about agents apart from their votes: activity, mutes and signatures |
+//! | [`object`] | the state of one object, and its stored row |
+//! | [`processor`] | applies reports, commands and timers to objects, and publishes states and incidents |
+//! | [`snapshot`] | converts rows to the lines of an export file, and back |
+//! | [`audit`] | replays past records, for `backtest` and `verify` |
 
 pub mod agents;
 pub mod audit;

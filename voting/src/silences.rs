@@ -20,12 +20,19 @@ const MAX_ID_BYTES: usize = 64;
 /// A silence for all objects that match some patterns. Stores keep this type. Times are in ms since 1970.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PatternSilence {
+    /// The name under which it can be changed or ended.
     pub id: String,
+    /// The patterns of the object ids.
     pub objects: Vec<String>,
+    /// Who has set it.
     pub operator: Option<String>,
+    /// Why it was set.
     pub note: Option<String>,
+    /// When it was set.
     pub set_at_ms: i64,
+    /// When it begins.
     pub starts_at_ms: i64,
+    /// When it ends.
     pub expires_at_ms: i64,
 }
 
@@ -38,6 +45,7 @@ impl PatternSilence {
 
 /// Why a silence is refused.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant is explained by its message")]
 pub enum InvalidSilence {
     #[error("the id of a silence must have 1 to {MAX_ID_BYTES} letters, digits or . _ -")]
     Id,
@@ -104,6 +112,7 @@ impl PatternSilences {
         self.silences.is_empty()
     }
 
+    /// All silences, in force or planned.
     pub fn iter(&self) -> impl Iterator<Item = &PatternSilence> {
         self.silences.iter().map(|entry| &entry.silence)
     }

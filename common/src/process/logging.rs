@@ -15,7 +15,7 @@ use crate::process::config::{self, Validate};
 // clap names a group after its struct. Without a group, the name cannot collide with a struct of a scenario.
 #[group(skip)]
 pub struct LogArgs {
-    /// What to log: a level, or targets with levels as in `info,engine=debug`
+    /// What to log: a level, or targets with levels as in `info,streams=debug`
     #[arg(long, env = "LOG", value_name = "FILTER", default_value = "info", value_parser = filter)]
     pub log: String,
     /// Format of the log
@@ -40,8 +40,9 @@ pub enum LogFormat {
 const LEVELS: [&str; 6] = ["error", "warn", "info", "debug", "trace", "off"];
 
 /// Log targets that are a single word: the names of crates of this project, and of crates that they use.
-const TARGETS: [&str; 9] = [
-    "axum", "common", "engine", "hyper", "jiff", "notifier", "rdkafka", "reqwest", "tower",
+const TARGETS: [&str; 11] = [
+    "axum", "common", "hyper", "jiff", "mappings", "notifier", "rdkafka", "reqwest", "streams",
+    "tower", "voting",
 ];
 
 fn filter(text: &str) -> Result<String, String> {
@@ -64,7 +65,7 @@ fn filter(text: &str) -> Result<String, String> {
 /// Is this part of a filter a level or a target? The filter would take a misspelt level such as `inof` for a target, and
 /// turn off nearly all logs.
 fn is_known(word: &str) -> bool {
-    // No level has these characters, but `engine=debug`, `engine::task` and `my_scenario` do.
+    // No level has these characters, but `streams=debug`, `streams::task` and `my_scenario` do.
     if word.contains(|c: char| !c.is_ascii_alphanumeric() && c != '-') {
         return true;
     }
@@ -79,8 +80,8 @@ fn is_this_program(word: &str) -> bool {
     !word.contains('-') && program.file_stem() == Some(OsStr::new(word))
 }
 
-/// Parses a log filter such as `info,engine=debug`. Errors are logged as well, unless the filter turns them off.
-/// Otherwise, `engine=debug` alone would turn off the errors of all other targets.
+/// Parses a log filter such as `info,streams=debug`. Errors are logged as well, unless the filter turns them off.
+/// Otherwise, `streams=debug` alone would turn off the errors of all other targets.
 fn levels(text: &str) -> Result<EnvFilter, ParseError> {
     let known = text.split(',').map(|directive| {
         let (target, level) = directive.split_at(directive.rfind('=').map_or(0, |at| at + 1));
@@ -173,7 +174,7 @@ mod tests {
             "info,rdkafka=debug",
             "state_service=debug",
             "engine",
-            "engine::task",
+            "streams::task",
             "my_scenario",
             "info,[report]=trace",
         ] {
@@ -181,10 +182,10 @@ mod tests {
         }
         for (bad, expected) in [
             ("inof", "inof is not a level; did you mean info?"),
-            ("engine=info,Wran", "did you mean warn?"),
+            ("streams=info,Wran", "did you mean warn?"),
             ("verbose", "write error, warn, info"),
             ("state-service", "is not a level"),
-            ("engine=loud", "expected one of"),
+            ("streams=loud", "expected one of"),
         ] {
             let error = filter(bad).unwrap_err();
             assert!(error.contains(expected), "{error}");
@@ -196,14 +197,14 @@ mod tests {
         let cases = [
             ("info", "info"),
             ("warning", "warn"),
-            ("Warning,engine=WARNING", "engine=warn,warn"),
-            ("engine=debug", "engine=debug,error"),
+            ("Warning,streams=WARNING", "streams=warn,warn"),
+            ("streams=debug", "streams=debug,error"),
             ("wran", "wran=trace,error"),
             ("off", "off"),
         ];
         for (text, expected) in cases {
             assert_eq!(levels(text).unwrap().to_string(), expected, "{text}");
         }
-        assert!(levels("engine=loud").is_err());
+        assert!(levels("streams=loud").is_err());
     }
 }

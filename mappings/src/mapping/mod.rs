@@ -23,8 +23,10 @@ pub(super) mod selectors;
 mod tables;
 pub(super) mod terms;
 
+/// A parsed and checked mapping.
 #[derive(Debug)]
 pub struct Mapping {
+    /// The name by which hooks and source topics select it.
     pub name: String,
     pub(super) format: ItemFormat,
     pub(super) skip: SkipRule,
@@ -52,10 +54,12 @@ impl Mapping {
         !matches!(self.format.shape, ItemShape::Line(_))
     }
 
+    /// Does it take the agent from each item?
     pub fn names_agent(&self) -> bool {
         !self.slot.agent.is_empty()
     }
 
+    /// Are its items events, of which several make a vote?
     pub fn has_events(&self) -> bool {
         matches!(self.kind, Kind::Events(_))
     }
@@ -65,6 +69,7 @@ impl Mapping {
         matches!(&self.kind, Kind::Alerts(rule) if rule.repeat_interval_ms.is_some())
     }
 
+    /// Do its items include ordinary requests?
     pub fn is_of_access_log(&self) -> bool {
         matches!(&self.kind, Kind::Events(rule) if rule.has_ordinary_requests())
     }

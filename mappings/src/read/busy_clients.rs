@@ -25,7 +25,9 @@ pub struct PageRequest<'r> {
 /// What is known about the sender of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SenderLoad {
+    /// It is not busy.
     Ordinary,
+    /// It sends many of the site's requests.
     BusyClient,
     /// It is busy, but most of the site's visitors come through proxies, so it probably stands for many of them.
     BusyProxy,

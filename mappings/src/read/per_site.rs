@@ -7,14 +7,17 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 /// Maximum number of sites with a number of their own. Each line is compared with all of them.
 pub const MAX_OWN_LEVELS: usize = 50;
 
+/// A number for each site.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PerSite<T> {
     /// For the sites that are not listed.
     pub others: T,
+    /// The sites that have a number of their own.
     pub sites: Vec<(String, T)>,
 }
 
 impl<T: Copy + Ord> PerSite<T> {
+    /// The same number for all sites.
     pub fn all(number: T) -> Self {
         Self {
             others: number,
@@ -22,6 +25,7 @@ impl<T: Copy + Ord> PerSite<T> {
         }
     }
 
+    /// The number for this site.
     pub fn of(&self, site: &str) -> T {
         let own = self
             .sites
@@ -30,6 +34,7 @@ impl<T: Copy + Ord> PerSite<T> {
         own.map_or(self.others, |(_, number)| *number)
     }
 
+    /// All numbers, including the one for other sites.
     pub fn numbers(&self) -> impl Iterator<Item = T> {
         self.sites
             .iter()
@@ -41,6 +46,7 @@ impl<T: Copy + Ord> PerSite<T> {
         self.numbers().fold(self.others, T::min)
     }
 
+    /// Changes each number.
     pub fn map(&self, change: impl Fn(T) -> T) -> Self {
         let sites = self
             .sites

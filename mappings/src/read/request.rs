@@ -61,11 +61,15 @@ pub enum EventTiming {
 /// The circumstances of a request.
 #[derive(Debug)]
 pub struct HookRequest<'r> {
+    /// Its query parameters.
     pub given: &'r HookOptions,
+    /// `None` if the client has not logged in.
     pub login: Option<&'r Login>,
     /// The name of the service's scenario.
     pub scenario: &'r str,
+    /// In ms since 1970.
     pub arrived_ms: i64,
+    /// How events can count at present.
     pub timing: EventTiming,
 }
 

@@ -26,12 +26,14 @@ pub struct Vote {
     pub(crate) has_time: bool,
     pub(crate) began_ms: Option<i64>,
     pub(crate) valid_until_ms: Option<i64>,
+    /// `None` if the item is a vote by itself.
     pub event: Option<Event>,
     /// The report's other fields, such as those of the table `[fields]`.
     pub(crate) more_fields: Fields<'static>,
 }
 
 impl Vote {
+    /// The id of the object.
     pub fn object(&self) -> &str {
         &self.slot.object
     }
@@ -115,7 +117,9 @@ pub enum NoVote {
     Ignored(String),
     /// It is about this site, which is not ours.
     OtherSite(String),
+    /// It is too old to count.
     TooLate,
+    /// It cannot be read, for this reason.
     Refused(String),
 }
 

@@ -10,6 +10,7 @@ pub(super) const USUAL_DELAY_MS: i64 = 15 * 60_000;
 /// Something that the operator of a monitor should mend, although no report was refused.
 #[derive(Debug, Clone)]
 pub struct MonitorWarning {
+    /// The id of the monitor.
     pub agent: String,
     pub(crate) cause: WarningCause,
 }

@@ -90,11 +90,14 @@ pub enum CountedRequests {
 /// Which requests count, and how many of them make a vote at each site.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestRule {
+    /// The number of requests within a minute that make a vote.
     pub thresholds: PerSite<NonZeroU32>,
+    /// The requests that count towards that number.
     pub counted: CountedRequests,
 }
 
 impl RequestRule {
+    /// Counts all requests.
     pub fn of_requests(threshold: NonZeroU32) -> Self {
         Self {
             thresholds: PerSite::all(threshold),
@@ -102,6 +105,7 @@ impl RequestRule {
         }
     }
 
+    /// Counts only the requests for pages.
     pub fn of_pages(thresholds: PerSite<NonZeroU32>) -> Self {
         Self {
             thresholds,
@@ -109,6 +113,7 @@ impl RequestRule {
         }
     }
 
+    /// Counts only the requests of busy clients.
     pub fn of_busy_clients() -> Self {
         Self {
             thresholds: PerSite::all(BUSY_THRESHOLD),
@@ -127,6 +132,7 @@ impl RequestRule {
         })
     }
 
+    /// The threshold for this site.
     pub fn threshold_of(&self, site: &str) -> RequestThreshold {
         RequestThreshold(self.thresholds.of(site))
     }

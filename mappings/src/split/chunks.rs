@@ -9,12 +9,15 @@ pub const CHUNK_BYTES: usize = 256 << 10;
 /// Maximum size of a line or a JSON value in a file, in bytes. A hook has this limit for its body.
 const MAX_VALUE_BYTES: usize = 16 << 20;
 
+/// A part of a log that has only whole lines and JSON values.
 pub struct Chunk {
+    /// Its bytes.
     pub text: Vec<u8>,
     /// The number of its first line. A file begins with 1.
     pub line: u64,
 }
 
+/// Reads a log chunk by chunk.
 pub struct Chunks<R> {
     from: R,
     chunk_bytes: usize,
@@ -32,6 +35,7 @@ pub struct Chunks<R> {
 }
 
 impl<R: Read> Chunks<R> {
+    /// Chunks will have about `chunk_bytes`.
     pub fn new(from: R, chunk_bytes: usize) -> Self {
         Self {
             from,
@@ -50,7 +54,8 @@ impl<R: Read> Chunks<R> {
         self
     }
 
-    pub fn next(&mut self) -> io::Result<Option<Chunk>> {
+    /// The next chunk; `None` at the end of the log.
+    pub fn next_chunk(&mut self) -> io::Result<Option<Chunk>> {
         while self.end.is_none() {
             self.read_more();
             self.replace_bare_returns();
@@ -136,6 +141,7 @@ impl<R: Read> Chunks<R> {
     }
 }
 
+/// The number of line breaks in `text`.
 pub fn count_lines(text: &[u8]) -> u64 {
     memchr::memchr_iter(b'\n', text).count() as u64
 }
@@ -189,7 +195,7 @@ mod tests {
             let text = parts.concat();
             let mut chunks = Chunks::new(text.as_bytes(), chunk_bytes);
             let mut found = Vec::new();
-            while let Some(chunk) = chunks.next().unwrap() {
+            while let Some(chunk) = chunks.next_chunk().unwrap() {
                 found.extend(values(&chunk.text, chunk.line));
             }
             prop_assert_eq!(found, values(text.as_bytes(), 1));
@@ -203,7 +209,7 @@ mod tests {
             let text = ["one", "two", "three", ""].join(line_break);
             let mut chunks = Chunks::new(text.as_bytes(), chunk_bytes);
             let mut found = Vec::new();
-            while let Some(chunk) = chunks.next().unwrap() {
+            while let Some(chunk) = chunks.next_chunk().unwrap() {
                 found.extend(values(&chunk.text, chunk.line));
             }
             let lines = found.iter().map(|(line, text)| (*line, text.trim()));
@@ -217,8 +223,8 @@ mod tests {
     #[test]
     fn an_endless_line_is_an_error() {
         let mut chunks = Chunks::new((&b"a\nb"[..]).chain(io::repeat(b'b')), CHUNK_BYTES);
-        assert_eq!(chunks.next().unwrap().unwrap().text, b"a\n");
-        let error = chunks.next().err().unwrap();
+        assert_eq!(chunks.next_chunk().unwrap().unwrap().text, b"a\n");
+        let error = chunks.next_chunk().err().unwrap();
         assert!(error.to_string().contains("more than 16 MiB") && chunks.line == 2);
     }
 }

@@ -20,6 +20,7 @@ pub struct BatchValues<'b> {
 }
 
 impl<'b> BatchValues<'b> {
+    /// With `splits_arrays`, each element of an outermost array is a value.
     pub fn new(body: &'b [u8], splits_arrays: bool) -> Self {
         Self {
             body,

@@ -1,5 +1,7 @@
 //! The bodies have the fields that the sources and manuals of the tools give them.
 
+use std::path::Path;
+
 use common::schema::{SITE_ATTACK_REPORT, SiteAttackVerdict};
 use serde_json::json;
 

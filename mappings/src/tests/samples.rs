@@ -1,4 +1,4 @@
-//! The lines in `mappings/samples`, whose README has the format.
+//! The lines in `state-service/mappings/samples`, whose README has the format.
 
 use std::{fs, path::Path};
 
@@ -11,7 +11,7 @@ struct Sample {
 }
 
 fn samples_of(mapping: &Mapping) -> Vec<Sample> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("bundled/samples");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../state-service/mappings/samples");
     let text = fs::read_to_string(folder.join(format!("{}.txt", mapping.name))).unwrap_or_default();
     let is_comment = |line: &str| line.is_empty() || line.starts_with("# ");
     let lines = Vec::from_iter(text.lines().filter(|line| !is_comment(line)));

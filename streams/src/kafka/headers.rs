@@ -23,6 +23,7 @@ const HEADER_BYTES: usize = 64;
 pub trait RecordHeaders {
     /// The value of the last header with this name.
     fn last(&self, name: &CStr) -> Option<&[u8]>;
+    /// A copy of all headers.
     fn all(&self) -> Headers;
 }
 

@@ -1,6 +1,6 @@
 //! Services that do not vote: a [`Processor`] with a name, settings and a schema.
 //!
-//! `state_service::processor::main` hosts such a service in the same way as a scenario. [`ProcessorDriver`] tests it
+//! `state_service::processor::main` hosts such a service in the same way as a scenario. `engine::testing::ProcessorDriver` tests it
 //! without a broker. The services `domain-attacks` and `agent-monitor` are examples.
 //!
 //! # Stores
@@ -11,8 +11,6 @@
 //! | any number of auxiliary rows for each object | [`Context::stores`] | none |
 //!
 //! Both are committed with the outputs, restored from the changelog, and exported.
-//!
-//! [`ProcessorDriver`]: engine::testing::ProcessorDriver
 
 use serde::{Serialize, de::DeserializeOwned};
 

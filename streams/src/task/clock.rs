@@ -25,6 +25,7 @@ const MIN_REMEMBERED_MS: i64 = 5 * 60_000;
 /// A record that only lets time pass. Its schema is [`common::schema::TICK`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tick {
+    /// The partition that the tick was written to.
     pub partition: i32,
     /// The wall clock of the instance that wrote the tick.
     pub issued_at_ms: i64,
@@ -36,6 +37,7 @@ pub struct Tick {
 }
 
 impl Tick {
+    /// The key of each tick.
     pub const KEY: &[u8] = common::kafka::tick::KEY;
 
     /// The form for a header. Some consumers fail at a header that is not text.
@@ -149,6 +151,7 @@ impl LogClock {
         self.copies.awaited_ms = 0;
     }
 
+    /// Is the copier behind the time that the partition waits for?
     #[inline(always)]
     pub fn awaits_copies(&self) -> bool {
         self.copies.complete_ms < self.copies.awaited_ms

@@ -36,6 +36,7 @@ pub enum Discontinuity {
 /// Times are in ms since 1970.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockRow {
+    /// The time of the partition.
     pub clock: LogClock,
     /// The time of the last processed record. While the next record waits, the clock is ahead of this time.
     pub record_ms: i64,
@@ -68,6 +69,7 @@ pub struct ClockRow {
     pub is_interrupted: bool,
     /// Set until a replay has published its differences.
     pub replay: Option<ReplayEnd>,
+    /// Up to where the output topic is known to match the store.
     pub outputs: OutputMark,
     /// Did the stored row lack fields that this release writes?
     #[serde(skip)]
@@ -86,6 +88,7 @@ impl ClockRow {
         row.transpose().map_err(|why| store.corrupt(&[CLOCK], why))
     }
 
+    /// Reads a row of any release. The error says why it is damaged.
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         match bytes {
             // A row may end before its last four fields, or before what follows them. Zeros give them their defaults.
@@ -104,6 +107,7 @@ impl ClockRow {
         }
     }
 
+    /// Appends the row to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(LAYOUT);
         postcard::to_extend(
@@ -113,15 +117,18 @@ impl ClockRow {
         .unwrap_or_else(|error| unreachable!("a row serialises: {error}"));
     }
 
+    /// The rules by which the partition was last processed.
     pub fn rules(&self) -> RulesId {
         RulesId::new(self.rules_id, self.rules_meaning)
     }
 
+    /// Counts a point at which a replay may differ from the original run.
     pub fn note(&mut self, why: Discontinuity) {
         let before = self.discontinuities.map_or(0, |(count, _)| count);
         self.discontinuities = Some((before + 1, why));
     }
 
+    /// Remembers that the task has used this schema.
     pub fn note_schema(&mut self, id: u32) {
         self.schema_ids.retain(|known| *known != id);
         if self.schema_ids.len() == MAX_SCHEMAS {

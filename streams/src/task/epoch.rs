@@ -110,6 +110,7 @@ pub struct Outputs {
     /// The headers of the records that have any, by index.
     headers: BTreeMap<usize, Headers>,
     header_bytes: usize,
+    #[doc(hidden)]
     pub counts: ResultCounts,
 }
 
@@ -134,6 +135,7 @@ impl Outputs {
         self.push_with(Destination::States, key, write);
     }
 
+    #[doc(hidden)]
     pub fn push_with(
         &mut self,
         destination: Destination,

@@ -8,6 +8,7 @@ const SAME_SERIES_MS: i64 = 3_600_000;
 /// Maximum length of a reason, in bytes.
 const MAX_REASON_BYTES: usize = 300;
 
+/// Whether the latest records have counted, or were lost.
 #[derive(Debug, Clone, Default)]
 pub struct Fates {
     /// When a report last counted.
@@ -22,11 +23,13 @@ pub struct Fates {
 }
 
 impl Fates {
+    /// Notes a record that has counted, which ends a series of losses.
     pub fn counted(&mut self, now_ms: i64) {
         self.counted_ms = Some(now_ms);
         self.losing_since_ms = None;
     }
 
+    /// Notes a record that was lost.
     pub fn lost(&mut self, reason: &str, now_ms: i64) {
         // The clock may have been set back.
         let is_same_loss = |at_ms: i64| (-SAME_LOSS_MS..SAME_LOSS_MS).contains(&(now_ms - at_ms));

@@ -164,6 +164,7 @@ pub struct TaskDuties {
 }
 
 impl TaskDuties {
+    /// The processor needs none of these.
     pub const NONE: Self = Self::all(false);
 
     const fn all(is_on: bool) -> Self {
@@ -182,9 +183,11 @@ impl TaskDuties {
 /// The last outputs of a key, at the end of a replay. `None` is a tombstone, or no output.
 #[derive(Debug)]
 pub struct KeyOutputs<'a> {
+    /// The key in the output topic.
     pub key: &'a [u8],
     /// What the output topic has.
     pub published: Option<&'a [u8]>,
+    /// What the replay has produced.
     pub replayed: Option<&'a [u8]>,
     /// Must an equal output be published, too?
     pub republishes: bool,
@@ -205,6 +208,7 @@ fn datum(value: &[u8]) -> &[u8] {
 /// The time in a record, in ms since 1970.
 #[derive(Debug, Clone, Copy)]
 pub struct ProducerTime {
+    /// The time itself.
     pub at_ms: i64,
     /// True if an instance has set the time. Such a time cannot confirm this instance's clock.
     pub is_by_instance: bool,
@@ -213,5 +217,6 @@ pub struct ProducerTime {
 /// What a processor stores about the whole partition.
 #[derive(Debug)]
 pub struct ProcessorRow {
+    /// The value of the row.
     pub bytes: Vec<u8>,
 }

@@ -19,6 +19,7 @@ pub struct TaskRecord<'r> {
 }
 
 impl<'r> TaskRecord<'r> {
+    /// Joins a record and its headers.
     #[inline(always)]
     pub fn new(source: &'r SourceRecord<'r>, headers: &'r dyn RecordHeaders) -> Self {
         Self { source, headers }

@@ -1,7 +1,7 @@
 //! A task: one source partition, its store, its timers and its processor.
 //!
 //! A task does no I/O except reads of its own store. Its caller passes in records, the time and the results of commits,
-//! and takes out epochs. The same code runs under a worker and under [`engine::testing::TestDriver`].
+//! and takes out epochs. The same code runs under a worker and under the test drivers of `engine`.
 //!
 //! Read `records.rs` first, then `time.rs`, then `commit.rs`. `copies.rs` forwards records and makes dead letters.
 
@@ -101,6 +101,7 @@ pub enum ProcessOutcome {
 /// Why a record must be offered again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecordWait {
+    /// The schema with this id must be looked up.
     Schema(u32),
     /// Timers or a sweep must come first.
     DueWork,
@@ -122,9 +123,12 @@ pub struct Task<P: TaskProcessor> {
 
     // The state.
     store: Arc<Store>,
+    /// The value of each key, including uncommitted changes.
     pub objects: Objects<P::Value>,
+    /// The further rows of each key.
     pub stores: NamedStores,
     timers: Timers,
+    /// The clock, and what is stored with it.
     pub time: ClockRow,
     positions: SourcePositions,
     digests: Digests,
@@ -256,6 +260,7 @@ impl<P: TaskProcessor> Task<P> {
             .preload(keys.filter(|key| key.len() <= longest))
     }
 
+    /// The task's processor.
     pub fn processor_mut(&mut self) -> &mut P {
         &mut self.processor
     }

@@ -51,11 +51,14 @@ impl CommandTimes {
 pub struct BookmarkRow {
     /// The offset that was stored with this row. If the source offset differs, this row is outdated.
     pub next: i64,
+    /// The times of the commands that were processed.
     pub commands: CommandTimes,
+    /// The last record that was read.
     pub last: Option<Bookmark>,
 }
 
 impl BookmarkRow {
+    /// Appends the row to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let times = self.commands;
         let last = self.last.map(|last| {
@@ -68,6 +71,7 @@ impl BookmarkRow {
         out.extend(numbers.flat_map(i64::to_be_bytes));
     }
 
+    /// `None` if the row is damaged.
     pub fn decode(value: &[u8]) -> Option<Self> {
         let mut numbers = value.as_chunks().0.iter().copied().map(i64::from_be_bytes);
         let next = numbers.next()?;

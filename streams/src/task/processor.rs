@@ -194,13 +194,18 @@ pub struct Context<'a, V> {
     /// Records for the output topic.
     pub outputs: &'a mut Outputs,
     /// Says which [capabilities](Capability) all running instances have.
+    #[doc(hidden)]
     pub layout: u8,
+    #[doc(hidden)]
     pub request: Option<TaskRequest>,
+    #[doc(hidden)]
     pub clock: &'a LogClock,
+    #[doc(hidden)]
     pub commands: &'a mut CommandTimes,
     /// `None` if the event is not a record.
     pub(crate) record: Option<&'a TaskRecord<'a>>,
     /// Set if the event is a copy, and the processor dates copies.
+    #[doc(hidden)]
     pub original: Option<Original>,
 }
 
@@ -254,17 +259,20 @@ impl<V> Context<'_, V> {
         self.record?.headers.last(name)
     }
 
+    #[doc(hidden)]
     pub fn signature(&self) -> Option<Signature> {
         self.last_header(C_HEADER)?.try_into().ok()
     }
 
     /// Do all running instances have this capability?
     #[inline(always)]
+    #[doc(hidden)]
     pub fn all_have(&self, capability: Capability) -> bool {
         capability.is_in(self.layout)
     }
 
     /// Notes an operator's command. Rejects it if it may have been applied before.
+    #[doc(hidden)]
     pub fn admit_command(&mut self, issued_at_ms: i64) -> Result<(), Rejected> {
         if self.commands.admit(issued_at_ms, self.now_ms) {
             return Ok(());
@@ -329,6 +337,7 @@ pub const EARLIER_RELEASE: &str =
 
 impl Reason {
     /// Does the task find this before its processor sees the record?
+    #[doc(hidden)]
     pub fn precedes_processing(self) -> bool {
         matches!(
             self,

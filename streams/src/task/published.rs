@@ -41,16 +41,20 @@ pub(crate) struct OutputDoubt {
 /// A stored row and its published value have equal fingerprints. Without a published value, the functions return `None`.
 #[derive(Debug, Clone, Copy)]
 pub struct Fingerprints {
+    /// The fingerprint of a stored row.
     pub of_row: fn(&[u8]) -> Option<u64>,
+    /// The fingerprint of a record's value in the output topic.
     pub of_output: fn(&[u8]) -> Option<u64>,
 }
 
 /// A key whose row does not match its last record in the output topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Difference {
+    /// The key of the object.
     pub key: Vec<u8>,
     /// The fingerprint of the row that was compared.
     pub stored: Option<u64>,
+    /// The value of the last record; `None` for a tombstone, or no record.
     pub published: Option<Vec<u8>>,
 }
 

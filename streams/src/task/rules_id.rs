@@ -11,11 +11,13 @@ pub struct RulesId {
 }
 
 impl RulesId {
+    /// Joins both fingerprints.
     #[must_use]
     pub fn new(spelling: u64, meaning: u64) -> Self {
         Self { spelling, meaning }
     }
 
+    /// The default stands for unknown rules.
     #[must_use]
     pub fn is_known(self) -> bool {
         self != Self::default()

@@ -20,8 +20,11 @@ pub const STORE: &str = "source";
 /// The record with the schema [`SOURCE_POSITION`], and the stored row as JSON.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourcePosition {
+    /// The name of the source topic.
     pub topic: String,
+    /// Kafka's id of the topic, which changes if the topic is created again.
     pub topic_id: Option<String>,
+    /// Kafka's id of the cluster.
     pub cluster_id: Option<String>,
     /// By the number of the partition. A record without offsets changes nothing.
     ///

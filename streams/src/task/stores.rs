@@ -53,11 +53,14 @@ impl<V> NamedStore<V> {
 pub struct NamedKey<'k> {
     /// Empty for the rows of the engine, which belong to the partition.
     pub object: &'k str,
+    /// The name of the store.
     pub store: &'k str,
+    /// The key within that store and object.
     pub key: &'k [u8],
 }
 
 impl<'k> NamedKey<'k> {
+    /// The key in the changelog.
     #[must_use]
     pub fn row_key(self) -> Vec<u8> {
         let object = self.object.as_bytes();
@@ -176,6 +179,7 @@ impl NamedStores {
     }
 
     /// Replaces a row, and returns its previous value. `None` deletes it.
+    #[doc(hidden)]
     pub fn put(
         &mut self,
         key: Vec<u8>,
@@ -194,6 +198,7 @@ impl NamedStores {
     }
 
     /// The first rows from the key `from` on that begin with `prefix`; empty if there are none.
+    #[doc(hidden)]
     pub fn page(&self, prefix: &[u8], from: &[u8]) -> Result<RowPage, StoreError> {
         let changed = self.changed.range(from.to_vec()..);
         let changed = changed.map(|(key, row)| (&key[..], row.value.as_deref()));
@@ -221,6 +226,7 @@ impl NamedStores {
     }
 
     /// Deletes the rows of an object in all stores.
+    #[doc(hidden)]
     pub fn clear(&mut self, object: &[u8]) -> Result<(), StoreError> {
         let prefix = [NAMED, object, &[SEPARATOR]].concat();
         let mut page = self.page(&prefix, &prefix)?;

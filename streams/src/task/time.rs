@@ -101,10 +101,12 @@ impl<P: TaskProcessor> Task<P> {
         rows.push_with(&[CLOCK], |out| time.encode(out));
     }
 
+    /// The clock, and what is stored with it.
     pub fn time(&self) -> &ClockRow {
         &self.time
     }
 
+    /// Like [`Self::time`], for changes that the next epoch stores.
     pub fn time_mut(&mut self) -> &mut ClockRow {
         &mut self.time
     }

@@ -140,6 +140,7 @@ impl AgentActivity {
         }
     }
 
+    /// The latest series of reports that came too late for an alarm, if it is recent.
     pub fn missed_trouble(&self, now_ms: i64) -> Option<MissedTrouble> {
         let missed = self.missed.lock();
         missed.is_recent(now_ms).then(|| missed.clone())

@@ -13,8 +13,11 @@ const MAX_OBJECTS: usize = 20;
 /// One series of such reports.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissedTrouble {
+    /// The first objects that they were about.
     pub objects: BTreeSet<String>,
+    /// Were there more objects than are listed?
     pub has_more_objects: bool,
+    /// When the series began, in ms since 1970.
     pub first_ms: i64,
     last_ms: i64,
 }
@@ -42,6 +45,7 @@ impl MissedTrouble {
         }
     }
 
+    /// Is the series still worth a warning?
     #[must_use]
     pub fn is_recent(&self, now_ms: i64) -> bool {
         !self.objects.is_empty() && (now_ms - self.last_ms).abs() < QUIET_MS

@@ -27,6 +27,7 @@ use crate::{processor::ScenarioProcessor, scenario::Scenario};
 /// Why a published record is not checked. The text completes "because".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "each variant is explained by its message")]
 pub enum NotChecked {
     #[error(
         "the changelog has no state from before them: it was compacted, reset or imported, or an earlier release wrote it"
@@ -114,6 +115,7 @@ pub struct ReplayedPartition {
 
 /// Takes the records of a changelog partition, and replays the reports of each commit.
 pub struct ChangelogReplay<'i, S: Scenario, I> {
+    /// Provides the reports, and takes the results.
     pub input: &'i mut I,
     partition: u32,
     settings: TaskSettings,
@@ -133,6 +135,7 @@ pub struct ChangelogReplay<'i, S: Scenario, I> {
 }
 
 impl<'i, S: Scenario, I: ReplayInput<S>> ChangelogReplay<'i, S, I> {
+    /// Replays the commits from `since_ms` on, which is in ms since 1970.
     pub fn new(input: &'i mut I, partition: u32, settings: TaskSettings, since_ms: i64) -> Self {
         Self {
             input,

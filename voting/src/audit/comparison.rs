@@ -19,11 +19,13 @@ use super::{
 
 /// A record that a service publishes.
 pub trait Publication: Clone + PartialEq + Serialize + DeserializeOwned {
+    /// The Avro schema of its topic.
     const SCHEMA: &'static str;
     /// Is its topic the compacted one of states?
     const IS_STATE: bool;
     /// Its time, and a number that tells records of the same key and time apart.
     fn identity(&self) -> (i64, i64);
+    /// A short description, for a line about a difference.
     fn describe(&self) -> String;
     /// The record as an instance without [`RealNumbers`](common::schema::Capability::RealNumbers) publishes it.
     #[must_use]
@@ -121,7 +123,9 @@ pub struct PublishedRecords {
 /// The result for one record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Finding {
+    /// The replay has produced the same record.
     Right,
+    /// The record cannot be checked, for this reason.
     NotChecked(NotChecked),
     /// Its time, and a line that names the record and says what is wrong.
     Difference(i64, String),
@@ -130,6 +134,7 @@ pub enum Finding {
 /// Which records are compared.
 #[derive(Debug, Clone, Copy)]
 pub struct ComparisonScope {
+    /// Earlier records are left out; in ms since 1970.
     pub since_ms: i64,
     /// How far the clocks of instances and brokers may differ, in ms.
     pub skew_ms: i64,

@@ -123,6 +123,7 @@ pub struct Object<S: Scenario> {
     pub incident: Option<Box<Incident>>,
     pub(crate) trouble: AlarmVotes,
     pub(crate) history: Option<Box<TransitionHistory>>,
+    /// The latest report of each agent.
     pub votes: Votes,
     /// `None` unless an agent has checks.
     pub(crate) checks: Option<Box<Checks>>,

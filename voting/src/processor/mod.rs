@@ -63,8 +63,10 @@ const MAX_VALIDITY_MS: i64 = 7 * 86_400_000;
 #[derive(Debug)]
 pub struct Codecs<S: Scenario> {
     pub(crate) report: Decoder<S::Report>,
+    /// Reads and writes the fields of checks.
     pub checks: CheckCodec,
     commands: commands::CommandDecoders,
+    /// Encodes the records of the states topic.
     pub state: Encoder<ObjectState>,
     /// `None` if the application has no archive of incidents.
     pub(crate) events: Option<Encoder<IncidentEvent>>,
@@ -218,7 +220,9 @@ impl<S: Scenario> Codecs<S> {
 
 /// Processes the objects of one task.
 pub struct ScenarioProcessor<S: Scenario> {
+    /// The rules.
     pub scenario: Arc<S>,
+    /// The encoders and decoders of its records.
     pub codecs: Arc<Codecs<S>>,
     pub(crate) max_skew_ms: i64,
     /// A report counts for at most this time, in ms.
@@ -226,6 +230,7 @@ pub struct ScenarioProcessor<S: Scenario> {
     /// An idle object is removed after this time, in ms.
     pub(crate) forget_after_ms: Option<i64>,
     rules: RulesId,
+    /// From which number on a vote reports a problem.
     pub threshold: TroubleThreshold,
     /// From `--weight`, by agent.
     weights: BTreeMap<String, u32>,

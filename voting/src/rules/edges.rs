@@ -20,7 +20,7 @@ pub struct EdgeRules {
     /// Events count together, one vote of any kind raises the alarm, and the quorum is 0.
     pub count_together: bool,
     /// Has the user set `--quorum`, even to its usual value?
-    pub has_quorum: bool,
+    pub(crate) has_quorum: bool,
 }
 
 impl Args for EdgeRules {

@@ -2,7 +2,7 @@
 //!
 //! A [`Scenario`] defines what a report means and how the votes decide. The engine stores the reports, keeps the tally
 //! up to date, expires the votes of silent agents, applies the commands of operators, and publishes the state whenever
-//! it changes. The [crate's first page](crate) has a plain majority vote.
+//! it changes. The first page of the crate `engine` has a plain majority vote.
 //!
 //! | Your question needs | Implement |
 //! |---|---|
@@ -399,6 +399,7 @@ pub trait Scenario: Sized + Send + Sync + 'static {
 
 /// The vote in a report, if the scenario accepts the report and its object.
 #[inline(always)]
+#[doc(hidden)]
 pub fn checked_opinion<'r, S: Scenario>(
     scenario: &S,
     report: &'r S::Read<'_>,

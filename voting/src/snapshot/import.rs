@@ -100,6 +100,7 @@ pub struct ObjectImporter<'s, S: Scenario> {
     renamed: HashMap<String, String>,
     /// `None` unless votes are computed again from their reports.
     decoder: Option<Decoder<S::Report>>,
+    /// The schemas that the file defines.
     pub schemas: FileSchemas,
 }
 

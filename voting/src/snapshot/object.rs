@@ -26,6 +26,7 @@ use crate::{
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExportedObject {
+    /// The id of the object.
     pub id: String,
     pub(super) state: Option<ExportedState>,
     pub(super) timer_ms: Option<i64>,
@@ -83,6 +84,7 @@ impl ExportedObject {
         Some(&self.state.as_ref()?.verdict)
     }
 
+    /// Does it have an open incident?
     #[must_use]
     pub fn has_incident(&self) -> bool {
         self.incident.is_some()

@@ -30,6 +30,7 @@ use crate::{
 /// A partition in an export file.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ExportedPartition {
+    /// The number of the partition.
     pub number: u32,
     clock: LogClock,
     /// See [`ClockRow::is_interrupted`].
@@ -37,6 +38,7 @@ pub struct ExportedPartition {
     /// Its own partition of the reports topic, and the added ones that it reads.
     positions: Vec<ExportedPosition>,
     mutes: MutesInForce,
+    /// The silences for patterns.
     #[serde(default)]
     pub silences: PatternSilences,
     commands: CommandTimes,
@@ -169,11 +171,13 @@ impl ExportedPartition {
         }
     }
 
+    /// The mutes of agents.
     #[must_use]
     pub fn mutes(&self) -> &MutesInForce {
         &self.mutes
     }
 
+    /// Was a replay after a reset still running?
     #[must_use]
     pub fn is_replaying(&self) -> bool {
         self.replay.is_some()

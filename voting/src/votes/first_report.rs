@@ -29,6 +29,7 @@ pub(crate) struct AlarmVotes {
 pub struct TroubleThreshold(f64);
 
 impl TroubleThreshold {
+    /// `from` is the lowest number that reports a problem; `None` if there is none.
     #[inline(always)]
     pub fn new(from: Option<f64>) -> Self {
         Self(from.unwrap_or(f64::NAN))

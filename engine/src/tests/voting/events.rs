@@ -270,8 +270,7 @@ fn twins_agree_if_events_need_no_vote() {
 /// That is what an upgrade does to a service without flags.
 #[test]
 fn twins_agree_if_events_stop_needing_a_vote() {
-    let mut edges_that_vote = majority::EdgeRules::default();
-    edges_that_vote.has_quorum = true;
+    let edges_that_vote = crate::testing::rules::<Sites>(&["--quorum=2"]);
     twins_with(edges_that_vote)
         .with_new_rules(Sites::new(majority::EdgeRules::default()))
         .assert_equal();

@@ -12,9 +12,8 @@ pub(crate) struct Sites(majority::EdgeRules);
 
 impl Sites {
     pub(crate) fn majority(rules: majority::Rules) -> Self {
-        let mut edges = majority::EdgeRules::default();
+        let mut edges = crate::testing::rules::<Self>(&[&format!("--quorum={}", rules.quorum)]);
         edges.vote = rules.into();
-        edges.has_quorum = true;
         Self(edges)
     }
 }

@@ -231,6 +231,7 @@ impl<V: Value> Objects<V> {
     }
 
     /// The keys of all objects whose latest change may not be in the store yet.
+    #[doc(hidden)]
     pub fn uncommitted_keys(&self) -> Vec<Vec<u8>> {
         let touched = self
             .touched

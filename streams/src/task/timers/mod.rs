@@ -84,6 +84,7 @@ impl Timers {
     }
 
     /// Like [`Self::set`], for a timer that is not set at present. It needs no row if it fires in this epoch.
+    #[doc(hidden)]
     pub fn add(&mut self, key: &[u8], due_ms: i64) {
         let due_ms = sortable(due_ms);
         self.expect(due_ms, key);
@@ -151,6 +152,7 @@ impl Timers {
 
     /// May a timer be due at `now_ms`?
     #[inline]
+    #[doc(hidden)]
     pub fn is_due(&self, now_ms: i64) -> bool {
         // The end of all times stands for no timer.
         self.next_due_ms() <= now_ms.min(i64::MAX - 1)

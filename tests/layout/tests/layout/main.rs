@@ -13,28 +13,50 @@ use std::{
 const LAYERS: &[(&str, &[&str])] = &[
     ("common", &["process", "avro", "schema", "kafka", "http"]),
     (
-        "engine",
+        "streams",
         &[
             "metrics",
-            "runtime::threads",
-            "runtime::kafka",
-            "runtime::store",
-            "runtime::task",
-            "runtime::service",
-            "runtime::worker",
-            "runtime::restore",
-            "runtime::membership",
-            "runtime::instance",
-            "voting::votes",
-            "voting::rules",
-            "voting::scenario",
-            "voting::silences",
-            "voting::agents",
-            "voting::object",
-            "voting::processor",
-            "voting::snapshot",
-            "voting::audit",
-            "testing",
+            "threads",
+            "kafka",
+            "store",
+            "task",
+            "service",
+            "worker",
+            "restore",
+            "membership",
+            "instance",
+        ],
+    ),
+    (
+        "voting",
+        &[
+            "votes",
+            "rules",
+            "scenario",
+            "silences",
+            "agents",
+            "object",
+            "processor",
+            "snapshot",
+            "audit",
+        ],
+    ),
+    (
+        "mappings",
+        &[
+            "fields",
+            "login",
+            "times",
+            "split",
+            "unwrap",
+            "mapping",
+            "recognise",
+            "read",
+            "reduce",
+            "hooks",
+            "body",
+            "logged",
+            "skipped",
         ],
     ),
     (
@@ -60,42 +82,24 @@ const LAYERS: &[(&str, &[&str])] = &[
             "metrics",
             "budget",
             "cluster",
-            "objects::fields",
-            "objects::login",
-            "objects::times",
-            "hooks::split",
-            "hooks::unwrap",
-            "hooks::mapping",
-            "hooks::recognise",
-            "hooks::read",
-            "hooks::reduce",
-            "hooks",
             "objects",
-            "sources",
-            "agents",
-            "incidents",
-            "watch",
-            "config",
+            "objects::incidents",
+            "objects::watch",
+            "health",
+            "intake",
+            "intake::sources",
+            "intake::copier",
             "api",
-            "copier",
             "server",
-            "offline",
-            "dead_letters",
-            "snapshot",
-            "verify",
-            "backtest",
+            "tools::offline",
+            "tools::dead_letters",
+            "tools::snapshot",
+            "tools::verify",
+            "tools::backtest",
             "cli",
             "processor",
         ],
     ),
-];
-
-/// The vote and the test drivers are pure, so they do not import these lower layers of the engine, which have threads.
-const THREADED: [&str; 4] = [
-    "runtime::worker",
-    "runtime::restore",
-    "runtime::membership",
-    "runtime::instance",
 ];
 
 #[test]
@@ -112,16 +116,12 @@ fn imports_point_down() {
             if ["lib", "main"].iter().any(|top| is_within(&module, top)) {
                 continue;
             }
-            let is_pure = *name == "engine" && !is_within(&module, "runtime");
             for import in &imports(&module, &code) {
                 checked += 1;
                 let why = match (layer_of(&module), layer_of(import)) {
                     (None, _) => "it is in no layer",
                     (_, None) => "that path is in no layer",
                     (own, other) if other > own => "that is a higher layer",
-                    _ if is_pure && THREADED.iter().any(|layer| is_within(import, layer)) => {
-                        "it must stay pure"
-                    }
                     _ => continue,
                 };
                 wrong.insert(format!("{name}: {module} may not import {import}: {why}"));
@@ -132,11 +132,36 @@ fn imports_point_down() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
+/// The vote and the test drivers are pure, so they do not import the layers of `streams` that have threads.
 #[test]
-fn the_runtime_knows_no_votes() {
+fn the_vote_needs_no_threads() {
+    const THREADED: [&str; 4] = ["worker", "restore", "membership", "instance"];
+    let mut imported = Vec::new();
+    for code in ["voting", "engine"]
+        .into_iter()
+        .flat_map(|name| modules(name).into_values())
+    {
+        for rest in code.split("streams::").skip(1) {
+            expand("streams::", rest, &mut imported);
+        }
+    }
+    assert!(imported.len() > 50, "{imported:?}");
+    imported.retain(|path| {
+        THREADED
+            .iter()
+            .any(|layer| is_within(path, &format!("streams::{layer}")))
+    });
+    assert_eq!(imported, Vec::<String>::new());
+}
+
+#[test]
+fn streams_knows_no_votes() {
     let mut found = Vec::new();
-    for (module, code) in modules("engine") {
-        for line in code.lines().filter(|_| is_within(&module, "runtime")) {
+    let mut modules = modules("streams");
+    // One table has the metrics of all processors.
+    modules.remove("metrics");
+    for (module, code) in modules {
+        for line in code.lines() {
             let lower = line.to_lowercase();
             if ["vote", "voting", "incident"]
                 .iter()
@@ -152,8 +177,8 @@ fn the_runtime_knows_no_votes() {
 /// If the methods of a struct are in many files, any of these files may change any field.
 #[test]
 fn the_methods_of_a_struct_are_in_two_files_at_most() {
-    let modules = modules("engine");
-    for layer in ["runtime::instance", "runtime::worker", "runtime::restore"] {
+    let modules = modules("streams");
+    for layer in ["instance", "worker", "restore"] {
         let mut files: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for (module, code) in modules
             .iter()
@@ -171,16 +196,16 @@ fn the_methods_of_a_struct_are_in_two_files_at_most() {
 }
 
 #[test]
-fn the_functions_of_hooks_are_short() {
+fn the_functions_of_mappings_are_short() {
     const MAX_LINES: usize = 40;
     let mut lengths = BTreeMap::new();
-    for (module, code) in modules("state-service") {
+    for (module, code) in modules("mappings") {
         let lines: Vec<&str> = code.lines().collect();
         for (start, head) in lines.iter().enumerate() {
             let text = head.trim_start();
             let is_head =
                 text.starts_with("fn ") || text.starts_with("pub") && text.contains(" fn ");
-            if is_head && is_within(&module, "hooks") {
+            if is_head {
                 let end = format!("{}}}", &head[..head.len() - text.len()]);
                 let length = lines[start..].iter().position(|line| *line == end);
                 lengths.insert(format!("{module}: {text}"), length.unwrap() + 1);
