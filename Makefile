@@ -22,7 +22,7 @@ check: setup ## Check format and lints of one crate, and run its tests: make che
 test: ## Check Rust's format and lints, run the unit tests, and test the guarantees on real Kafka
 	@scripts/test.sh
 
-test-operations: ## Run the other linters, and test the page, monitors, snapshots, services, the watchdog and the installation
+test-operations: ## Run the other linters, count instructions, and test the page, monitors, snapshots, services, the watchdog and the installation
 	@scripts/test.sh operations
 
 test-area: ## Run all tests of one area, as its job in CI does: make test-area AREA=failover

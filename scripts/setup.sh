@@ -5,6 +5,7 @@
 #   scripts/setup.sh                 for cargo and editors
 #   scripts/setup.sh servers         also downloads Kafka, a schema registry and Java, while this script and cargo go on
 #   scripts/setup.sh servers runner  also for `make test`
+#   scripts/setup.sh valgrind        also for counting instructions
 #   scripts/setup.sh servers tests   also for `make test-all`
 #   scripts/setup.sh packages-only   ends before Rust and the libraries
 #
@@ -26,14 +27,15 @@ say() { printf 'setup: %s\n' "$*" >&2; }
 die() { say "$*"; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }
 
-servers='' runner='' tests='' packages_only='' compile=${ROCKSDB_COMPILE:-}${ROCKSDB_LIB_DIR:-}${RUSTFLAGS:-}
+servers='' runner='' valgrind='' tests='' packages_only='' compile=${ROCKSDB_COMPILE:-}${ROCKSDB_LIB_DIR:-}${RUSTFLAGS:-}
 for word in "$@"; do
   case $word in
     servers) servers=1 ;;
     runner) runner=1 ;;
-    tests) runner=1 tests=1 ;;
+    valgrind) valgrind=1 ;;
+    tests) runner=1 valgrind=1 tests=1 ;;
     packages-only) packages_only=1 ;;
-    *) die "usage: scripts/setup.sh [servers] [runner] [tests] [packages-only]" ;;
+    *) die "usage: scripts/setup.sh [servers] [runner] [valgrind] [tests] [packages-only]" ;;
   esac
 done
 
@@ -86,8 +88,10 @@ check() {
   fi
   required=${#missing[@]}
   have apt-get || return 0
-  if [ -n "$tests" ]; then
+  if [ -n "$valgrind" ]; then
     has_valgrind || need "valgrind (tests count instructions)" valgrind
+  fi
+  if [ -n "$tests" ]; then
     /usr/bin/python3 -c 'import requests' 2>/dev/null || need "Python's requests (a test of that client)" python3-requests
     if [ "$(id -u)" = 0 ]; then
       have debootstrap && have dpkg-shlibdeps && have patchelf || need "Debian's tools (test of the packages)" debootstrap dpkg-dev patchelf

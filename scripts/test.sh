@@ -13,7 +13,8 @@ scope=${1:-quick} area=${2:-}
 # Each folder of end-to-end tests is an area. `units` has the slow unit tests, which the first two targets leave out.
 areas="$(cd tests/e2e/tests/end_to_end && printf '%s ' */ | tr -d /)units"
 case $scope in
-  quick | operations) setup=(servers runner) ;;
+  quick) setup=(servers runner) ;;
+  operations) setup=(servers runner valgrind) ;;
   area)
     [[ " $areas " = *" $area "* ]] || { echo "set AREA to one of: $areas" >&2 && exit 2; }
     setup=(servers tests) ;;
@@ -119,7 +120,7 @@ test_area() {
   if [ "$area" = units ]; then test_slow_units; else end_to_end_tests "test(/^$area::/)"; fi
 }
 
-test_fleets() { FLEET_SEEDS=100 unit_tests 'test(agents::tests::faulty)'; }
+test_fleets() { FLEET_SEEDS=100 unit_tests 'test(health::tests::faulty)'; }
 
 check_notices() {
   scripts/notices.sh state-service notifier agent-sim >"$results/NOTICES"
@@ -184,6 +185,7 @@ stage "unit tests of the bench, the soak and the programs of release 0.9" unit_t
 stage "page, monitors, snapshots, services, watchdog, registries, installation and manifests, on real servers" \
   test_operations "$guarantees & $with_other_tools | default()"
 stage "lints of the benchmarks" cargo check --locked -p microbench --benches
+stage_with valgrind "instructions of a report" env -u RUSTC_WORKSPACE_WRAPPER scripts/instructions.sh
 stage "what up.sh says after a failed step" scripts/test/up.test.sh
 stage "the URL that a new project gets" scripts/test/repository-url.test.sh
 stage "the steps that publish a release" scripts/test/publish.test.sh
@@ -205,7 +207,6 @@ stage_with git-history "the same for 1 minute, beside the last release" soak_bes
 stage "mail, pager and page under random faults for 3 minutes" limited "$target/debug/soak" --chain --minutes 3
 stage_with "root debootstrap dpkg-shlibdeps patchelf systemd-analyze" "the Debian packages" try_packages
 stage "the documentation of the crates" env -u RUSTC_WORKSPACE_WRAPPER RUSTDOCFLAGS=-Dwarnings cargo doc "${workspace[@]}" --no-deps --lib --keep-going
-stage_with valgrind "instructions of a report" env -u RUSTC_WORKSPACE_WRAPPER scripts/instructions.sh
 # The stages above select the whole workspace, whose tests turn on more features of dependencies than users get.
 stage "the programs, as make demo builds them" cargo build --locked -p demo -p state-service -p notifier -p agent-sim
 stage "the guarantees, with the libraries for production" test_guarantees_with_compiled_libraries

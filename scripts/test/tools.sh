@@ -15,6 +15,7 @@ operations  system   npm
 operations  system   python3                       ^reports::python::|$edges
 operations  system   actionlint
 operations  system   kubectl                       ^deployment::manifests::kubernetes::
+operations  system   valgrind
 operations  package  shellcheck
 operations  package  chromium                      $browser
 operations  package  chromedriver                  $browser
@@ -39,7 +40,6 @@ all         system   root                          ^notifications::mail::postfix
 all         system   ntfy                          ^notifications::receivers::ntfy
 all         system   javac                         ^api::clients::curl|^commands::.*::a_limit_of_partitions|^kafka::brokers::settings::a_topic_does_without
 all         system   python3-requests              ^api::clients::curl
-all         system   valgrind
 all         system   debootstrap
 all         system   dpkg-shlibdeps
 all         system   patchelf
