@@ -4,7 +4,8 @@
 //! does not vote, see [`processor`].
 //!
 //! This crate does not know how votes decide, how a commit works, or how a tool's format is read: the crates `voting`, `streams` and
-//! `mappings` do. Start reading at `prepare` in `server/scenario.rs`, which connects the parts. `ARCHITECTURE.md` lists the folders.
+//! `mappings` do. Start reading at `prepare` in `server/scenario.rs`, which connects the parts. `ARCHITECTURE.md`
+//! lists the folders.
 
 /// The allocator of Rust code, and on Linux also of librdkafka and RocksDB. The allocator of glibc is slow if one thread
 /// allocates memory and another frees it, and this happens for each message.

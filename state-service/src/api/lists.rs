@@ -11,11 +11,11 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{
-    admission::AlreadyReserved,
     context::{ApiContext, ScenarioApp},
     error::{ApiResult, no_such_route},
     etag,
     extract::{App, Params, stale},
+    reservation::AlreadyReserved,
 };
 use crate::{
     cluster::gather::{GatherScope, ReadTolerance},

@@ -32,7 +32,6 @@ use crate::{
     metrics::count_request,
 };
 
-mod admission;
 mod agents;
 mod body;
 mod body_buffer;
@@ -51,6 +50,7 @@ mod objects;
 mod openapi;
 mod page;
 mod reports;
+mod reservation;
 pub(crate) mod routes;
 pub(crate) mod scenarios;
 mod silences;
@@ -116,7 +116,8 @@ async fn answer<A: Send + Sync + 'static>(
         }
     };
     let response = common::process::panics::catch_async(std::pin::pin!(response)).await;
-    let response = admission::hold_answer(&context.budget, response.unwrap_or_else(panicked)).await;
+    let response =
+        reservation::hold_answer(&context.budget, response.unwrap_or_else(panicked)).await;
     count_request(method, response.status());
     Ok(response)
 }
@@ -155,7 +156,7 @@ async fn answer_or_hand_over<A: Send + Sync>(
     let answered = match fast_path(context, &request) {
         Some(answered) => answered,
         None => Box::pin(async {
-            let answered = admission::route(&context.budget, request, router);
+            let answered = reservation::route(&context.budget, request, router);
             answered.await.into_response()
         }),
     };

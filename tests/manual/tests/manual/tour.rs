@@ -1,6 +1,6 @@
 //! The tour of the code quotes functions as they are in the source.
 //!
-//! Each block of Rust follows a line such as ``[`Task::offer`](../../engine/src/runtime/task/records.rs):``, which names
+//! Each block of Rust follows a line such as ``[`Task::offer`](../../streams/src/task/records.rs):``, which names
 //! the function and its file.
 
 use std::fs;
