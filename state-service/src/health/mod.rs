@@ -40,7 +40,7 @@ pub(crate) mod senders;
 mod silence;
 
 pub(crate) use alerting::AgentsNeeded;
-use alerting::AlertingFacts;
+use alerting::{AlertingFacts, Condition};
 use list::{AgentList, AgentRules, InstanceAgents};
 use roster::Roster;
 use silence::AgentSilences;
@@ -200,7 +200,14 @@ impl AgentService {
         let mut facts = AlertingFacts::new(self.roster.lock().clone());
         let view = self.objects.cluster.query.view().borrow().clone();
         if let Some(why) = view.not_ready.filter(|_| !tasks.is_empty()) {
-            facts.add_not_ready(&view.instance, &why);
+            let instance = &view.instance;
+            facts.add(
+                &Condition::InstanceNotReady {
+                    instance,
+                    why: &why,
+                },
+                now_ms,
+            );
         }
         if let Ok(disk) = rustix::fs::statvfs(&self.state_dir) {
             let free = disk.f_bavail.saturating_mul(disk.f_frsize);
@@ -209,10 +216,11 @@ impl AgentService {
                 &view.instance,
                 free,
                 used_blocks.saturating_mul(disk.f_frsize),
+                now_ms,
             );
         }
-        if let Some(warning) = self.few_replicas.lock().clone() {
-            facts.add_few_replicas(warning);
+        if let Some(which) = self.few_replicas.lock().as_deref() {
+            facts.add(&Condition::FewReplicas { which }, now_ms);
         }
         let paces = self.activity.regular_agents(now_ms);
         for (agent_id, fates) in self.activity.fates().iter(now_ms) {
@@ -228,7 +236,7 @@ impl AgentService {
         let cluster = &self.objects.cluster;
         facts.add_copies(&cluster.source.losses.lock(), now_ms);
         if let Some(problem) = cluster.source_problem() {
-            facts.add_source_problem(problem);
+            facts.add_source_problem(&problem, now_ms);
         }
         facts
     }

@@ -2,22 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::http::alerting::{AlertingProblem, ProblemReason};
 use serde::{Deserialize, Serialize};
 use streams::task::fates::Fates;
-use voting::agents::missed::MissedTrouble;
 
-use super::Application;
-use crate::{cluster::lag::MAX_LAG_MS, health::list::Fault};
-
-/// A loss is a problem for this time, in ms.
-const SHOWN_FOR_MS: i64 = 2 * 60_000;
+use super::{Application, Condition};
+use crate::health::list::Fault;
 
 /// The last report that was refused, came too late, or became a dead letter.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Loss {
+pub(in crate::health) struct Loss {
     pub(super) at_ms: i64,
-    reason: String,
+    pub(super) reason: String,
     /// See [`Fates::series_ms`]. Set only if the sender got an error, and so knows of the loss.
     #[serde(default)]
     series_ms: Option<i64>,
@@ -40,10 +35,6 @@ impl Loss {
         })
     }
 
-    pub(super) fn is_recent(&self, now_ms: i64) -> bool {
-        (-MAX_LAG_MS..=SHOWN_FOR_MS).contains(&now_ms.saturating_sub(self.at_ms))
-    }
-
     /// Must people be warned even though reports have counted since? Yes, if the sender does not know of the loss. After a single
     /// rejected request, no. An agent that has had rejections for a while must go without one for twice as long.
     pub(super) fn outlasts_valid_reports(&self, now_ms: i64) -> bool {
@@ -51,41 +42,16 @@ impl Loss {
         self.series_ms
             .is_none_or(|series_ms| quiet_ms < series_ms.saturating_mul(2))
     }
-
-    /// `what` says which reports are lost.
-    pub(super) fn problem(&self, what: &str) -> AlertingProblem {
-        let detail = format!("{what}: {}", self.reason);
-        let mut problem = AlertingProblem::new(ProblemReason::ReportsLost, false, detail);
-        problem.at_ms = Some(self.at_ms);
-        problem
-    }
-}
-
-/// The objects come last, because messages cut a long text.
-pub(super) fn missed_trouble(missed: &MissedTrouble) -> AlertingProblem {
-    let mut objects = Vec::from_iter(missed.objects.iter().map(String::as_str));
-    if missed.has_more_objects {
-        objects.push("and others");
-    }
-    let detail = format!(
-        "other reports about the same objects have overtaken these, so let all agents use one topic and one partitioner. \
-         They may have been enough for an alarm, so check {}",
-        objects.join(", ")
-    );
-    let mut problem = AlertingProblem::new(ProblemReason::TroubleMissed, false, detail);
-    problem.at_ms = Some(missed.first_ms);
-    problem
 }
 
 /// For each agent: when it was last heard, and its addresses.
 type Heard = BTreeMap<String, (i64, BTreeSet<String>)>;
 
-/// The latest report with a wrong login that may be from an agent. A caller without a login must not wake anybody, so this
-/// never blocks alarms.
-pub(super) fn refused_login(
-    heard: &Heard,
-    application: &Application<'_>,
-) -> Option<AlertingProblem> {
+/// The latest report with a wrong login that may be from an agent.
+pub(super) fn refused_login<'a>(
+    heard: &'a Heard,
+    application: &Application<'a>,
+) -> Option<Condition<'a>> {
     let mut refusals = application
         .unknown_senders
         .iter()
@@ -93,12 +59,11 @@ pub(super) fn refused_login(
     refusals.find_map(|fault| {
         let address = fault.address.as_ref()?;
         let agent_id = suspect(heard, address, fault.at_ms, application)?;
-        let detail = format!(
-            "a report from {address} was rejected because its login failed, and agent {agent_id} has not reported since: check its token"
-        );
-        let mut problem = AlertingProblem::new(ProblemReason::LoginRefused, false, detail);
-        problem.at_ms = Some(fault.at_ms);
-        Some(problem)
+        Some(Condition::LoginRefused {
+            address,
+            agent_id,
+            at_ms: fault.at_ms,
+        })
     })
 }
 

@@ -1,14 +1,14 @@
 //! Answers "can an alarm get through?". This code is pure, and times are in ms since 1970.
 //!
-//! Alarms are blocked if a partition is not processed, or if expected agents are missing and [too few are left](voters). All
-//! other problems, such as [lost reports](losses), block nothing.
+//! This module collects the facts of all instances, and detects the [conditions] in them. Alarms are blocked if a partition is
+//! not processed, or if expected agents are missing and [too few are left](voters).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
 };
 
-use common::http::alerting::{AlertingProblem, AlertingStatus, ProblemReason};
+use common::http::alerting::{AlertingProblem, AlertingStatus};
 use serde::{Deserialize, Serialize};
 use streams::task::fates::Fates;
 use voting::{
@@ -19,16 +19,16 @@ use super::{
     list::{Agent, Fault},
     roster::{Roster, RosterEntry},
 };
-use crate::cluster::{
-    lag::MAX_LAG_MS,
-    source::{SourceProblem, SourceProblemKind},
-};
+use crate::cluster::source::{SourceProblem, SourceProblemKind};
 
+mod conditions;
 mod losses;
 mod needed;
 mod planned;
 mod voters;
 
+pub(super) use conditions::Condition;
+use conditions::NamedAgent;
 use losses::Loss;
 pub(crate) use needed::AgentsNeeded;
 pub(super) use planned::WorkSchedule;
@@ -103,71 +103,61 @@ impl AlertingFacts {
         }
     }
 
-    /// Takes why an instance that has partitions is not ready.
-    pub(super) fn add_not_ready(&mut self, instance: &str, why: &str) {
-        let detail = format!("instance {instance} is not ready: {why}");
-        self.add(AlertingProblem::new(
-            ProblemReason::PartitionStopped,
-            true,
-            detail,
-        ));
+    /// Takes a condition that this instance has detected.
+    pub(super) fn add(&mut self, condition: &Condition<'_>, now_ms: i64) {
+        let problem = condition.problem(now_ms);
+        self.problems.extend(problem.map(|problem| ((), problem)));
     }
 
     /// Takes why the records of the source topic do not arrive.
-    pub(super) fn add_source_problem(&mut self, problem: SourceProblem) {
-        let reason = match problem.kind {
+    pub(super) fn add_source_problem(&mut self, problem: &SourceProblem, now_ms: i64) {
+        let why = &problem.why;
+        let condition = match problem.kind {
             SourceProblemKind::Tolerated | SourceProblemKind::Behind => {
-                ProblemReason::PartitionBehind
+                Condition::SourceTopicBehind { why }
             }
-            SourceProblemKind::Failure => ProblemReason::PartitionStopped,
+            SourceProblemKind::Failure => Condition::SourceTopicStopped { why },
         };
-        self.add(AlertingProblem::new(reason, true, problem.why));
+        self.add(&condition, now_ms);
     }
 
     /// Takes the bytes that are free and used on the disk of an instance.
-    pub(super) fn add_disk(&mut self, instance: &str, free: u64, used: u64) {
-        if free < ENOUGH_DISK.min(used / 9) {
-            let detail = format!(
-                "the disk of instance {instance} has only {} MiB free: free up space",
-                free >> 20
+    pub(super) fn add_disk(
+        &mut self,
+        instance: &str,
+        free_bytes: u64,
+        used_bytes: u64,
+        now_ms: i64,
+    ) {
+        if free_bytes < ENOUGH_DISK.min(used_bytes / 9) {
+            self.add(
+                &Condition::LowDiskSpace {
+                    instance,
+                    free_bytes,
+                },
+                now_ms,
             );
-            self.add(AlertingProblem::new(
-                ProblemReason::LowDiskSpace,
-                false,
-                detail,
-            ));
         }
-    }
-
-    /// Takes the sentence that names the topics with too few replicas.
-    pub(super) fn add_few_replicas(&mut self, detail: String) {
-        self.add(AlertingProblem::new(
-            ProblemReason::FewReplicas,
-            false,
-            detail,
-        ));
     }
 
     /// Takes what has become of the records on a partition whose agent is not known.
     pub(super) fn add_partition(&mut self, partition: u32, fates: &Fates, now_ms: i64) {
-        if let Some(loss) = Loss::of(fates).filter(|loss| loss.is_recent(now_ms)) {
-            self.add(loss.problem(&format!(
-                "reports on partition {partition} become dead letters"
-            )));
+        if let Some(loss) = Loss::of(fates) {
+            self.add(&Condition::DeadLetters { partition, loss }, now_ms);
         }
     }
 
     /// Takes what has become of the reports that an instance was asked to store.
     pub(super) fn add_writes(&mut self, fates: &Fates, now_ms: i64) {
-        if let Some(loss) = Loss::of(fates).filter(|loss| loss.is_recent(now_ms)) {
-            self.add(loss.problem("reports that came by HTTP could not be stored"));
+        if let Some(loss) = Loss::of(fates) {
+            self.add(&Condition::ReportsNotStored { loss }, now_ms);
         }
     }
 
     /// Takes what has become of the records of the source topic.
     pub(super) fn add_copies(&mut self, fates: &Fates, now_ms: i64) {
-        if let Some(loss) = Loss::of(fates).filter(|loss| loss.is_recent(now_ms)) {
-            self.add(loss.problem("records of the source topic become dead letters"));
+        if let Some(loss) = Loss::of(fates) {
+            self.add(&Condition::SourceDeadLetters { loss }, now_ms);
         }
     }
 
@@ -237,10 +227,6 @@ impl AlertingFacts {
         }
     }
 
-    fn add(&mut self, problem: AlertingProblem) {
-        self.problems.push(((), problem));
-    }
-
     fn add_loss(&mut self, agent_id: String, loss: Loss) {
         if self
             .losses
@@ -276,29 +262,25 @@ impl AlertingFacts {
         let voters = Voters::find(&mut roster, self.heard.keys(), application);
         let silent: Vec<&String> = voters.silent(application).collect();
 
-        let mut problems = Vec::from_iter(lag(application.behind_ms));
-        problems.extend(self.problems.iter().map(|((), problem)| problem.clone()));
-        if application.behind_ms.is_some() {
-            let usual = application.agents_needed;
-            let with_logs = usual
-                .filter(|_| self.has_logs)
-                .and_then(AgentsNeeded::with_logs);
-            let mut application = application.clone();
-            application.agents_needed = with_logs.as_ref().or(usual);
-            let too_few = voters.judge(&mut roster, &application);
-            // If people learn that too few agents are left at all, a list of objects adds nothing.
-            if !too_few
-                .iter()
-                .any(|one| one.blocks_alarms || one.reason == ProblemReason::AgentSilent)
-            {
-                problems.extend(voters::lost_voters(&self.lost_voters, &application));
+        let mut conditions = Vec::new();
+        match application.behind_ms {
+            None => conditions.push(Condition::PartitionNotProcessed),
+            Some(behind_ms) => {
+                conditions.push(Condition::PartitionBehind { behind_ms });
+                conditions.extend(self.missing_agents(&voters, &mut roster, application));
             }
-            problems.extend(too_few);
         }
-        problems.extend(self.stale_votes(&silent));
-        problems.extend(self.losses_of_agents(&voters, &roster, application));
-        problems.extend(losses::refused_login(&self.heard, application));
-        problems.extend(self.missed.as_ref().map(losses::missed_trouble));
+        conditions.extend(self.stale_votes(&silent));
+        conditions.extend(self.losses_of_agents(&voters, &roster, application));
+        conditions.extend(losses::refused_login(&self.heard, application));
+        conditions.extend(self.missed.as_ref().map(Condition::TroubleMissed));
+
+        let mut problems = Vec::from_iter(self.problems.iter().map(|((), one)| one.clone()));
+        problems.extend(
+            conditions
+                .iter()
+                .filter_map(|one| one.problem(application.now_ms)),
+        );
 
         let mut status = AlertingStatus::default();
         status.problems = worst_first(problems);
@@ -313,39 +295,65 @@ impl AlertingFacts {
         (status, roster)
     }
 
-    fn stale_votes(&self, silent: &[&String]) -> impl Iterator<Item = AlertingProblem> {
-        silent.iter().filter_map(|agent_id| {
-            let alarms = self.votes_in_alarms.get(*agent_id)?;
-            Some(voters::stale_votes(agent_id, *alarms))
+    /// Finds out whether the application or some of its objects have too few agents.
+    fn missing_agents(
+        &self,
+        voters: &Voters,
+        roster: &mut Roster,
+        application: &Application<'_>,
+    ) -> Vec<Condition<'static>> {
+        let usual = application.agents_needed;
+        let with_logs = usual
+            .filter(|_| self.has_logs)
+            .and_then(AgentsNeeded::with_logs);
+        let mut application = application.clone();
+        application.agents_needed = with_logs.as_ref().or(usual);
+        let too_few = voters.judge(roster, &application);
+        let lost_voters = match too_few {
+            // If people learn that too few agents are left at all, a list of objects adds nothing.
+            Some(
+                Condition::ExpectedAgentsMissing { .. } | Condition::SteadyAgentsMissing { .. },
+            ) => None,
+            _ => voters::lost_voters(&self.lost_voters, &application),
+        };
+        too_few.into_iter().chain(lost_voters).collect()
+    }
+
+    fn stale_votes<'a>(&self, silent: &[&'a String]) -> impl Iterator<Item = Condition<'a>> {
+        silent.iter().filter_map(|&agent_id| {
+            let alarms = *self.votes_in_alarms.get(agent_id)?;
+            Some(Condition::StaleVotes { agent_id, alarms })
         })
     }
 
-    /// The losses that are recent and not fixed, or are the reason that an agent is silent. A muted agent has none.
+    /// The losses that are not fixed. A muted agent has none.
     fn losses_of_agents(
         &self,
         voters: &Voters,
         roster: &Roster,
         application: &Application<'_>,
-    ) -> Vec<AlertingProblem> {
-        let mut problems = Vec::new();
+    ) -> Vec<Condition<'_>> {
+        let mut conditions = Vec::new();
         for (agent_id, loss) in &self.losses {
-            let is_last = Some(loss.at_ms) > roster.get(agent_id).counted_ms;
-            let is_recent = loss.is_recent(application.now_ms);
-            let (is_shown, which) = if is_last {
-                (is_recent || voters.is_missing(agent_id), "reports")
-            } else {
-                let is_open = loss.outlasts_valid_reports(application.now_ms);
-                (is_recent && is_open, "some reports")
+            if application.is_muted(agent_id) {
+                continue;
+            }
+            let agent = NamedAgent {
+                id: agent_id,
+                is_known: voters.contains(agent_id),
             };
-            if is_shown && !application.is_muted(agent_id) {
-                let mut problem =
-                    loss.problem(&format!("{which} of agent {agent_id} do not count"));
-                // Anybody can invent names, and each name would be a warning of its own.
-                problem.agent_id = voters.contains(agent_id).then(|| agent_id.clone());
-                problems.push(problem);
+            if Some(loss.at_ms) > roster.get(agent_id).counted_ms {
+                let is_missing = voters.is_missing(agent_id);
+                conditions.push(Condition::AgentReportsLost {
+                    agent,
+                    loss,
+                    is_missing,
+                });
+            } else if loss.outlasts_valid_reports(application.now_ms) {
+                conditions.push(Condition::SomeAgentReportsLost { agent, loss });
             }
         }
-        problems
+        conditions
     }
 }
 
@@ -364,22 +372,6 @@ fn worst_first(mut problems: Vec<AlertingProblem>) -> Vec<AlertingProblem> {
     reasons
         .flat_map(|all| all.iter().take(MAX_PROBLEMS).cloned())
         .collect()
-}
-
-fn lag(behind_ms: Option<i64>) -> Option<AlertingProblem> {
-    let (reason, what) = match behind_ms {
-        Some(..=MAX_LAG_MS) => return None,
-        Some(ms) => (
-            ProblemReason::PartitionBehind,
-            format!("is {} s behind", ms / 1_000),
-        ),
-        None => (
-            ProblemReason::PartitionStopped,
-            "is not being processed".to_owned(),
-        ),
-    };
-    let detail = format!("a partition {what}; see /readyz of the state service's instances");
-    Some(AlertingProblem::new(reason, true, detail))
 }
 
 #[cfg(test)]

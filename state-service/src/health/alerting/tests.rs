@@ -1,6 +1,8 @@
 use std::sync::Arc;
 
-use ProblemReason::{AgentSilent, LoginRefused, ReportsLost, StaleVotes, TooFewAgents};
+use common::http::alerting::ProblemReason::{
+    self, AgentSilent, LoginRefused, ReportsLost, StaleVotes, TooFewAgents,
+};
 use engine::scenario::Scenario as _;
 use serde_json::json;
 use site_attack::SiteAttackScenario;
@@ -460,7 +462,7 @@ fn a_disk_is_almost_full_below_a_tenth_and_five_gib() {
         (0, 0, false),
     ] {
         let mut facts = AlertingFacts::default();
-        facts.add_disk("a", free_mib << 20, used_mib << 20);
+        facts.add_disk("a", free_mib << 20, used_mib << 20, 0);
         assert_eq!(
             facts.problems.len(),
             usize::from(is_low),

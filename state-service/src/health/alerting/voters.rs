@@ -6,10 +6,9 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use common::http::alerting::{AlertingProblem, ProblemReason};
 use voting::processor::lost_voters::LostVoters;
 
-use super::{AgentsNeeded, Application};
+use super::{AgentsNeeded, Application, Condition};
 use crate::health::{
     list::Agent,
     roster::{Expectation, Roster},
@@ -68,25 +67,28 @@ impl Voters {
         sets.iter().any(|set| set.contains(agent_id))
     }
 
-    /// The problem if they are too few. Otherwise, `roster` remembers that they were enough.
+    /// The condition if they are too few. Otherwise, `roster` remembers that they were enough.
     pub(super) fn judge(
         &self,
         roster: &mut Roster,
         application: &Application<'_>,
-    ) -> Option<AlertingProblem> {
+    ) -> Option<Condition<'static>> {
         let rules = application.agents_needed?;
         let needed = rules.of(&self.reliable, &self.missing);
         if self.reliable.len() >= needed {
             roster.note_enough(&self.reliable);
             return None;
         }
-        self.outage(needed, application)
-            .or_else(|| self.warning(needed, roster, application))
-            .or_else(|| self.hint(rules))
+        self.expected_missing(needed, application)
+            .or_else(|| self.steady_missing(needed, roster, application))
+            .or_else(|| self.too_few_known(rules))
     }
 
-    /// An expected agent is missing.
-    fn outage(&self, needed: usize, application: &Application<'_>) -> Option<AlertingProblem> {
+    fn expected_missing(
+        &self,
+        needed: usize,
+        application: &Application<'_>,
+    ) -> Option<Condition<'static>> {
         let expected: Vec<&String> = self
             .missing
             .iter()
@@ -95,22 +97,19 @@ impl Voters {
         if expected.is_empty() {
             return None;
         }
-        let detail = format!(
-            "{}{}: start or unmute them",
-            too_few(needed, self.reliable.len()),
-            name_missing(&expected, application)
-        );
-        let reason = ProblemReason::TooFewAgents;
-        Some(AlertingProblem::new(reason, true, detail))
+        Some(Condition::ExpectedAgentsMissing {
+            needed,
+            counting: self.reliable.len(),
+            missing: name_missing(&expected, application),
+        })
     }
 
-    /// Steady agents were enough, and no others have taken their place.
-    fn warning(
+    fn steady_missing(
         &self,
         needed: usize,
         roster: &Roster,
         application: &Application<'_>,
-    ) -> Option<AlertingProblem> {
+    ) -> Option<Condition<'static>> {
         let gone = self.last_gone(needed - self.reliable.len(), roster);
         let limits = gone
             .iter()
@@ -129,14 +128,12 @@ impl Voters {
             .reliable
             .iter()
             .filter(|id| !application.is_expected(id));
-        let flag = expect_flag(undeclared.chain(gone.iter().copied()), roster);
-        let detail = format!(
-            "too few agents report steadily: an alarm needs {needed}, and the steady ones are now {}{}. To make this an outage, set {flag}",
-            self.reliable.len(),
-            name_missing(&gone, application),
-        );
-        let reason = ProblemReason::AgentSilent;
-        Some(AlertingProblem::new(reason, false, detail))
+        Some(Condition::SteadyAgentsMissing {
+            needed,
+            steady: self.reliable.len(),
+            missing: name_missing(&gone, application),
+            flag: expect_flag(undeclared.chain(gone.iter().copied()), roster),
+        })
     }
 
     /// Of the missing agents that have been enough: the `count` that were heard last, and any that stopped with them. The others
@@ -155,14 +152,13 @@ impl Voters {
         gone
     }
 
-    /// The installation is not finished, or has further agents that have had nothing to say for a day.
-    fn hint(&self, rules: &AgentsNeeded) -> Option<AlertingProblem> {
+    fn too_few_known(&self, rules: &AgentsNeeded) -> Option<Condition<'static>> {
         let counting = &self.reliable | &self.occasional;
         let needed = rules.of(&counting, &self.missing);
         let is_unused = counting.is_empty() && self.missing.is_empty();
-        let detail = too_few(needed, counting.len());
-        (counting.len() < needed && !is_unused)
-            .then(|| AlertingProblem::new(ProblemReason::TooFewAgents, false, detail))
+        let counting = counting.len();
+        (counting < needed && !is_unused)
+            .then_some(Condition::TooFewAgentsKnown { needed, counting })
     }
 }
 
@@ -173,10 +169,6 @@ fn expectation(agent: &Agent) -> Option<(&str, Expectation)> {
         is_silent: agent.silent,
     };
     Some((&agent.agent_id, expectation))
-}
-
-fn too_few(needed: usize, count: usize) -> String {
-    format!("too few agents report: an alarm needs {needed}, and the votes of {count} count")
 }
 
 /// As in `; silent: a, b; muted: c`.
@@ -213,11 +205,11 @@ fn expect_flag<'a>(agent_ids: impl Iterator<Item = &'a String>, roster: &Roster)
     }
 }
 
-/// The one problem of all objects that have lost their voters. While agents may be unable to report, there is none.
+/// The one condition of all objects that have lost their voters. While agents may be unable to report, there is none.
 pub(super) fn lost_voters(
     lost: &LostVoters,
     application: &Application<'_>,
-) -> Option<AlertingProblem> {
+) -> Option<Condition<'static>> {
     let at_ms = lost
         .last_ms()
         .filter(|_| !application.listening.is_empty())?;
@@ -226,23 +218,10 @@ pub(super) fn lost_voters(
         0 => String::new(),
         count => format!(" and {count} more"),
     };
-    let needed = application.agents_needed?.without_weights();
-    let agents = Vec::from_iter(lost.agents.keys().map(String::as_str)).join(", ");
-    let detail = format!(
-        "an alarm needs {needed}, and fewer agents still report on {objects}{more}; stopped: {agents}"
-    );
-    let mut problem = AlertingProblem::new(ProblemReason::VotersLost, false, detail);
-    problem.at_ms = Some(at_ms);
-    Some(problem)
-}
-
-/// The problem of a silent agent that still votes for this number of `alarms`.
-pub(super) fn stale_votes(agent_id: &str, alarms: u64) -> AlertingProblem {
-    let s = if alarms == 1 { "" } else { "s" };
-    let detail = format!(
-        "agent {agent_id} is silent, but its old votes still count for {alarms} alarm{s}: mute it, or discard each vote on the object's page"
-    );
-    let mut problem = AlertingProblem::new(ProblemReason::StaleVotes, false, detail);
-    problem.agent_id = Some(agent_id.to_owned());
-    problem
+    Some(Condition::VotersLost {
+        needed: application.agents_needed?.without_weights(),
+        objects: objects + &more,
+        agents: Vec::from_iter(lost.agents.keys().map(String::as_str)).join(", "),
+        at_ms,
+    })
 }
