@@ -79,7 +79,7 @@ EXPOSE 8080
 HEALTHCHECK --interval=5s --timeout=3s CMD bash -c '</dev/tcp/127.0.0.1/8080'
 CMD ["start-proxy"]
 
-FROM apache/kafka:4.3.1 AS kafka
+FROM apache/kafka:4.4.0 AS kafka
 COPY --chmod=644 deploy/images/kafka-log4j2.properties /etc/kafka-log4j2.properties
 COPY --chmod=755 deploy/images/start-kafka.sh /usr/local/bin/start-kafka
 # The default of EXTRA_ARGS also logs each garbage collection to a file.

@@ -16,9 +16,6 @@ trap 'is_stopping=1; [ -z "$kafka" ] || kill "$kafka"' TERM INT
 
 wait_for_room
 if [ -n "$is_stopping" ]; then exit; fi
-# Kafka does not sync this file when it formats its folder, and refuses an empty one for ever. Without it, Kafka takes the
-# versions of its features from the metadata log.
-[ -s "$folder/bootstrap.checkpoint" ] || rm -f "$folder/bootstrap.checkpoint"
 /etc/kafka/docker/run &
 kafka=$!
 wait $kafka

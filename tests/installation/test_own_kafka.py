@@ -7,7 +7,7 @@ from test_installation import QUICK_MAILS
 
 LOGIN = "security.protocol=SASL_PLAINTEXT;sasl.mechanism=PLAIN;sasl.username=team;sasl.password=s3cret"
 TEAM_KAFKA = {
-    "image": "apache/kafka:4.3.1",
+    "image": "apache/kafka:4.4.0",
     "environment": {
         "CLUSTER_ID": "dGVhbS1rYWZrYS10ZXN0cw",
         "KAFKA_NODE_ID": "1",

@@ -87,7 +87,7 @@ async fn configure_copier(world: &World, change: [&str; 2]) -> Result<()> {
     // While this lock is held, all brokers run.
     let kafka = world.kafka.lock().await;
     let client_id = format!("{}-source", world.app.id());
-    let mut command = kafka.tool("kafka.admin.ConfigCommand");
+    let mut command = kafka.tool("org.apache.kafka.tools.ConfigCommand");
     command
         .args(["--bootstrap-server", kafka.bootstrap(), "--alter"])
         .args(["--entity-type", "clients", "--entity-name", &client_id])

@@ -38,7 +38,7 @@ async fn create_reports_as_an_operator(app: &Application) -> Result<()> {
 /// Runs the `kafka-configs` command in `advice`.
 async fn follow(kafka: &Kafka, advice: &str) -> Result<()> {
     let line = advice.split('`').nth(1).context("no command")?;
-    let mut command = kafka.tool("kafka.admin.ConfigCommand");
+    let mut command = kafka.tool("org.apache.kafka.tools.ConfigCommand");
     command.args(["--bootstrap-server", kafka.bootstrap()]);
     command.args(line.split(' ').skip(1));
     let output = tokio::process::Command::from(command).output().await?;
