@@ -19,4 +19,4 @@ pub use process::time::now_ms;
 /// The release of shared-state. Programs, metrics, the API and the packages all take their version from here.
 ///
 /// The crates keep the version 0.1.0, because the projects of users require it.
-pub const RELEASE: &str = "0.10.0";
+pub const RELEASE: &str = "0.11.0";

@@ -2,7 +2,7 @@
 # IMAGE_REPOSITORY is set. scripts/publish.sh pushes the targets that are listed here.
 ARG IMAGE_REPOSITORY=not-set
 # The scripts and compose files of a clone fit only the images of its own release.
-ARG RELEASE=0.10.0
+ARG RELEASE=0.11.0
 
 FROM ${IMAGE_REPOSITORY}:${RELEASE}-state-service AS state-service
 FROM ${IMAGE_REPOSITORY}:${RELEASE}-notifier AS notifier

@@ -15,9 +15,9 @@ resources: [namespace.yaml, state-service.yaml, notifier.yaml, command.yaml]
 # Set the first newName to the IMAGE_REPOSITORY that scripts/publish.sh has pushed to. The others repeat it.
 # For a scenario crate of your own, name its image as state-service, and add APPLICATION_ID=ITS-NAME to the settings.
 images:
-  - { name: notifier, newName: &repository registry.example.com/shared-state, newTag: 0.10.0-notifier }
-  - { name: state-service, newName: *repository, newTag: 0.10.0-state-service }
-  - { name: registry, newName: *repository, newTag: 0.10.0-registry }
+  - { name: notifier, newName: &repository registry.example.com/shared-state, newTag: 0.11.0-notifier }
+  - { name: state-service, newName: *repository, newTag: 0.11.0-state-service }
+  - { name: registry, newName: *repository, newTag: 0.11.0-registry }
 
 # A change of these settings replaces the pods, one after another. Passwords belong into a Secret with the name
 # shared-state, as variables such as KAFKA_SETTINGS, SMTP_PASSWORD and SMTP_CLIENT_SECRET. The files of the Secret

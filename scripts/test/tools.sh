@@ -2,7 +2,7 @@
 # Provides the tools of other projects that tests need, and notes those that this machine cannot get.
 
 # The commit whose state service runs beside today's.
-last_release=b8005945
+last_release=aae829bd
 
 edges='^integrations::bans::(attacks::|outage::|what_two_edges|a_flood)'
 browser='^page::|^api::clients::the_page|^kafka::outages::without_kafka'

@@ -12,7 +12,7 @@ import unittest
 
 from machine import NO_ANSWER, TOKENS, Machine, eventually, run
 
-LAST_RELEASE = "b8005945"
+LAST_RELEASE = "aae829bd"
 QUICK_MAILS = {"NOTIFIER_GROUP_WAIT": "1s", "NOTIFIER_GROUP_INTERVAL": "2s"}
 ROUTES = "[[routes]]\nname = 'all'\nrecipients = ['{}@example.com']\n"
 
