@@ -133,9 +133,8 @@ export class Installation {
   }
 
   async #list() {
-    /** An instance of an earlier release has no such route. @type {{scenarios?: Scenario[], links?: Installation["links"]}} */
-    const { scenarios: listed = [], links = [] } = await ask("v1/scenarios", { signal: AbortSignal.timeout(TIMEOUT_MS) })
-      .then(({ body }) => body, (error) => (error.status === 404 ? {} : Promise.reject(error)));
+    /** @type {{body: {scenarios: Scenario[], links?: Installation["links"]}}} */
+    const { body: { scenarios: listed, links = [] } } = await ask("v1/scenarios", { signal: AbortSignal.timeout(TIMEOUT_MS) });
     this.links = links;
     if (!listed.some((one) => one.current)) listed.unshift({ name: "", url: "", current: true });
     this.isListed = true;

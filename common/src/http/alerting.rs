@@ -107,7 +107,7 @@ pub enum ProblemReason {
     /// The disk of an instance is almost full.
     LowDiskSpace,
     /// Agents that have reported at a steady pace have stopped, and too few are left.
-    AgentSilent = 7,
+    AgentSilent,
     /// Alarms rest on the votes of an agent that has fallen silent.
     StaleVotes,
     /// Reports of trouble were forwarded too late to count, as after a stop of the service.
@@ -117,9 +117,8 @@ pub enum ProblemReason {
     /// Objects cannot get an alarm, because agents have stopped repeating their votes about them.
     VotersLost,
     /// A reason of a later release.
-    // Programs can have cast this variant to its number.
     #[serde(other)]
-    Other = 6,
+    Other,
 }
 
 impl AlertingProblem {

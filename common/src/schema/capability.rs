@@ -1,7 +1,7 @@
 //! What this release can do, and the previous one cannot. During a rolling upgrade, instances use only what all of them have.
 
 macro_rules! capabilities {
-    ($($(#[$doc:meta])* $name:ident = $layout:literal,)*) => {
+    (PREVIOUS_LAYOUT = $previous:literal; $($(#[$doc:meta])* $name:ident = $layout:literal,)*) => {
         /// A feature that is used only while all running instances have it.
         ///
         /// Each instance announces one number, its *layout*. It has all capabilities up to that number.
@@ -12,8 +12,11 @@ macro_rules! capabilities {
         }
 
         impl Capability {
+            /// The layout of the previous release. An instance does not start beside one with a lower layout.
+            pub const PREVIOUS_LAYOUT: u8 = $previous;
+
             /// The layout that this release announces.
-            pub const NEWEST_LAYOUT: u8 = *[$($layout),*].last().expect("a capability");
+            pub const NEWEST_LAYOUT: u8 = *[Self::PREVIOUS_LAYOUT, $($layout),*].last().expect("a layout");
 
             /// The first layout with this capability.
             #[must_use]
@@ -23,34 +26,39 @@ macro_rules! capabilities {
                     $(Self::$name => $layout,)*
                 }
             }
+
+            /// Does an instance with this layout have the capability? The layout is 0 while it is unknown.
+            #[must_use]
+            #[inline(always)]
+            pub const fn is_in(self, layout: u8) -> bool {
+                layout >= self.layout()
+            }
         }
     };
 }
 
-// A new capability comes last, with the next number. After a release, its capabilities and their gates are removed.
+// A new capability comes last, with a doc comment and the next number, as in the test below. Code that uses it first asks
+// `Context::all_have` or `Query::all_have`, and tests simulate the previous release with `run_release_with`. After a release,
+// its capabilities and their gates are removed.
 capabilities! {
-    /// Commands that need the signature of an instance whenever the instances have a token.
-    SignedCommands = 14,
-    /// Ids in which the query of a URL is replaced by a hash.
-    HiddenQueries = 14,
-    /// Rows with votes and peaks that are real numbers.
-    RealNumbers = 15,
-    /// Rows with the pace of a vote, with an override that ends with its incident, and with signed reports from fast clocks.
-    SenderTimes = 16,
-    /// Rows with a held alarm or its release.
-    HeldAlarms = 17,
-    /// Rows with the details of an incident, and commands that undo an action.
-    IncidentDetails = 17,
+    // Release 0.10.
+    PREVIOUS_LAYOUT = 17;
 }
 
-impl Capability {
-    /// The layout of the previous release, which is 0.9. An instance does not start beside one with a lower layout.
-    pub const PREVIOUS_LAYOUT: u8 = 13;
+#[cfg(test)]
+mod tests {
+    #![allow(unreachable_pub, reason = "the macro declares a public type")]
 
-    /// Does an instance with this layout have the capability? The layout is 0 while it is unknown.
-    #[must_use]
-    #[inline(always)]
-    pub const fn is_in(self, layout: u8) -> bool {
-        layout >= self.layout()
+    capabilities! {
+        PREVIOUS_LAYOUT = 17;
+        /// Rows with a new section.
+        Example = 18,
+    }
+
+    #[test]
+    fn a_new_capability_raises_the_layout_and_the_previous_release_does_not_have_it() {
+        assert_eq!(Capability::NEWEST_LAYOUT, 18);
+        assert!(Capability::Example.is_in(Capability::NEWEST_LAYOUT));
+        assert!(!Capability::Example.is_in(Capability::PREVIOUS_LAYOUT));
     }
 }

@@ -57,7 +57,7 @@ pub struct Undo {
 
 impl<C: Command> Command for Undoing<C> {
     const INDEX: usize = C::INDEX;
-    const NEEDS: Option<Capability> = Some(Capability::IncidentDetails);
+    const NEEDS: Option<Capability> = C::NEEDS;
 
     fn object_id(&self) -> &str {
         self.command.object_id()

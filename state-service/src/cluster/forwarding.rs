@@ -14,12 +14,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The instance stops asking when its timers have not waited for copies for this time, in ms.
 const IDLE_MS: i64 = 5_000;
 
-/// The fields of an instance's answer to `GET /v1/cluster` that this module uses.
+/// The field of an instance's answer to `GET /v1/cluster` that this module uses.
 #[derive(Deserialize)]
 struct PeerProgress {
-    behind_ms: BTreeMap<u32, i64>,
-    /// The previous release lacks this. Its forwarding is at most as far behind as its state.
-    forwarding_behind_ms: Option<BTreeMap<u32, i64>>,
+    forwarding_behind_ms: BTreeMap<u32, i64>,
 }
 
 /// How far the forwarding is behind in ms, for each partition that runs on this instance.
@@ -61,7 +59,7 @@ impl Cluster {
         else {
             return;
         };
-        for (partition, behind_ms) in answer.forwarding_behind_ms.unwrap_or(answer.behind_ms) {
+        for (partition, behind_ms) in answer.forwarding_behind_ms {
             self.query
                 .set_forwarded_until(partition, asked_ms.saturating_sub(behind_ms));
         }

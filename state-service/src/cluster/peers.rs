@@ -52,8 +52,7 @@ struct PeerAnswer {
     /// `None` if the rules are not known, as for a service that does not vote.
     rules: Option<String>,
     rules_meaning: Option<String>,
-    /// `None` for release 0.9.
-    source_topics: Option<Vec<String>>,
+    source_topics: Vec<String>,
 }
 
 impl PeerAnswer {
@@ -136,14 +135,14 @@ impl Peers {
         }
     }
 
-    fn note_sources(&self, instance: &str, theirs: Option<&[String]>, own: &[String]) {
+    fn note_sources(&self, instance: &str, theirs: &[String], own: &[String]) {
         let mut others = self.other_sources.write();
-        if theirs.is_none_or(|theirs| theirs == own) {
+        if theirs == own {
             others.remove(instance);
         } else if others.insert(instance.to_owned()) {
             tracing::warn!(
                 instance,
-                theirs = theirs.unwrap_or_default().join(","),
+                theirs = theirs.join(","),
                 own = own.join(","),
                 "the instance does not have the same --source-topic as this one, and only the owner of partition 0 copies: restart all instances with the same settings"
             );
@@ -188,7 +187,7 @@ impl Peers {
                         }
                         if let Some(answer) = answer {
                             self.note_rules(&other.id, answer.rules());
-                            let theirs = answer.source_topics.as_deref();
+                            let theirs = &answer.source_topics;
                             self.note_sources(&other.id, theirs, &source.topics());
                             note_own_address(
                                 &me,
@@ -325,10 +324,13 @@ mod tests {
         let refusing = async || Problem::new(StatusCode::UNAUTHORIZED, "log in");
         let proxy = async || (StatusCode::SERVICE_UNAVAILABLE, "no backend");
         let cases = [
-            (at(json!({"instance": "b", "unreachable": {}})), None),
+            (
+                at(json!({"instance": "b", "unreachable": {}, "source_topics": []})),
+                None,
+            ),
             (Router::new().route("/v1/cluster", get(starting)), None),
             (
-                at(json!({"instance": "c", "unreachable": {}})),
+                at(json!({"instance": "c", "unreachable": {}, "source_topics": []})),
                 Some("where instance c answers"),
             ),
             (at(json!("welcome")), Some("where another program answers")),

@@ -13,8 +13,7 @@ use anyhow::{Result, ensure};
 use common::{
     process::time::now_ms,
     schema::{
-        Capability, Command, DeleteObject, IfVersion, SetAcknowledgement, SetSilence, SetState,
-        urls::has_query,
+        Command, DeleteObject, IfVersion, SetAcknowledgement, SetSilence, SetState, urls::has_query,
     },
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -47,10 +46,8 @@ pub(crate) async fn move_urls(objects: Arc<ObjectService>) {
     let query = &objects.cluster.query;
     let mut searched = BTreeSet::new();
     loop {
-        // The pause comes after this check, so that the objects from before it are committed.
-        let hides_queries = query.all_have(Capability::HiddenQueries);
         tokio::time::sleep(POLL_INTERVAL).await;
-        let tasks = query.local_tasks().into_iter().filter(|_| hides_queries);
+        let tasks = query.local_tasks().into_iter();
         let owned = BTreeSet::from_iter(tasks.map(|task| task.partition));
         searched.retain(|partition| owned.contains(partition));
         for partition in &owned - &searched {
@@ -91,7 +88,6 @@ impl ObjectService {
     async fn move_url(&self, id: String, row: Vec<u8>) -> Result<()> {
         let object = StoredObject::decode(&row).map_err(anyhow::Error::msg)?;
         let new_id = self.new_id(&id).into_owned();
-        ensure!(self.hides_queries(), "not all instances hide queries");
         if new_id.len() > self.max_object_id_bytes || has_query(&new_id) {
             tracing::error!(
                 new_id,

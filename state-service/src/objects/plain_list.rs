@@ -79,7 +79,7 @@ pub(crate) struct ListPart {
     /// For each id: when its verdict ends, in ms since 1970. Empty unless the ends were asked for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     ends_ms: Vec<Option<i64>>,
-    /// Was the parameter `field` applied? During an upgrade, an instance may ignore it.
+    /// Was the parameter `field` applied? Only instances of release 0.10 read this, and they reject a part without it.
     #[serde(default)]
     is_filtered: bool,
 }
@@ -205,20 +205,15 @@ impl ObjectService {
             stale,
             partial: false,
         };
-        let parts = gather(
+        let gathered = gather(
             &self.cluster,
             scope,
             &path,
             tolerance,
             |tasks: &[LocalTask]| self.local_part(tasks, query, with_ids, stale),
         )
-        .await?
-        .parts;
-        if query.field.is_set() && !parts.iter().all(|part| part.is_filtered) {
-            let why = "the parameter field works only when all instances are upgraded";
-            return Err(ClusterError::unavailable(why).into());
-        }
-        Ok(parts)
+        .await?;
+        Ok(gathered.parts)
     }
 
     /// The part of a list that the stores of this instance have.

@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use common::{
     avro::wire,
     process::time::now_ms,
-    schema::{Capability, CheckFields, ObjectState, urls},
+    schema::{CheckFields, ObjectState, urls},
 };
 use mappings::fields;
 use schemars::JsonSchema;
@@ -117,21 +117,9 @@ impl ObjectService {
         Ok((read, found))
     }
 
-    /// Until all instances hide the queries of URLs, none does. Otherwise, the votes of one URL would go to two objects.
-    pub(super) fn hides_queries(&self) -> bool {
-        self.cluster.query.all_have(Capability::HiddenQueries)
-    }
-
-    pub(crate) fn without_query<'i>(&self, id: &'i str) -> Cow<'i, str> {
-        match self.hides_queries() {
-            true => urls::hide_queries(id),
-            false => id.into(),
-        }
-    }
-
     /// The id that a new object gets: the scenario's canonical spelling of `id`, without the query of a URL.
     pub(crate) fn new_id<'i>(&self, id: &'i str) -> Cow<'i, str> {
-        match self.without_query(id) {
+        match urls::hide_queries(id) {
             Cow::Borrowed(id) => self.scenario.canonical(id),
             Cow::Owned(id) => self.scenario.canonical(&id).into_owned().into(),
         }

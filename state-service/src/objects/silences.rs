@@ -87,10 +87,8 @@ impl ObjectService {
                 return Err(ObjectError::Invalid(format!("objects: {pattern:?} {why}")));
             }
         }
-        if self.hides_queries() {
-            for pattern in &mut command.objects {
-                *pattern = without_query(pattern).into_owned();
-            }
+        for pattern in &mut command.objects {
+            *pattern = without_query(pattern).into_owned();
         }
         let is_end = command.objects.is_empty();
         // A partition without an owner must not keep all other partitions silenced.

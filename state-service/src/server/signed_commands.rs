@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use common::{process::time::now_ms, schema::Capability};
+use common::process::time::now_ms;
 use streams::instance::query::Query;
 use tokio::time::sleep;
 use voting::agents::signatures::Keyring;
@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The time is this far ahead, in ms. Until then, each instance reads it, and one that cannot sign finishes its last requests.
 const NOTICE_MS: i64 = 30_000;
 
-/// Sets the time in `keys`, once this instance has a token and all running instances sign. Never returns.
+/// Sets the time in `keys`, once this instance has a token. Never returns.
 pub(super) async fn agree(keys: &Keyring, manifests: ManifestStore<'_>, query: &Query) {
     while keys.read().commands_from_ms.is_none() {
         sleep(POLL_INTERVAL).await;
@@ -27,7 +27,7 @@ pub(super) async fn agree(keys: &Keyring, manifests: ManifestStore<'_>, query: &
         if !has_token || !query.is_connected() {
             continue;
         }
-        match read_or_propose(manifests, query).await {
+        match read_or_propose(manifests).await {
             Ok(from_ms) => keys.write().commands_from_ms = from_ms,
             Err(error) => {
                 tracing::warn!(
@@ -41,11 +41,11 @@ pub(super) async fn agree(keys: &Keyring, manifests: ManifestStore<'_>, query: &
 
 /// Returns the time in the manifest. If there is none, writes one. Another instance may overwrite that, so only a later read
 /// confirms it.
-async fn read_or_propose(manifests: ManifestStore<'_>, query: &Query) -> Result<Option<i64>> {
+async fn read_or_propose(manifests: ManifestStore<'_>) -> Result<Option<i64>> {
     let mut manifest = manifests.read_existing().await?;
     manifest.check_complete()?;
     let stored = manifest.signed_commands_from_ms;
-    if stored.is_none() && query.all_have(Capability::SignedCommands) {
+    if stored.is_none() {
         manifest.signed_commands_from_ms = Some(now_ms() + NOTICE_MS);
         manifests.write(&manifest).await?;
         tracing::info!(

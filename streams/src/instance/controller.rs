@@ -529,7 +529,7 @@ fn refuse_older_releases(cluster: &mut Cluster, link: &mut Link) -> anyhow::Resu
     for (instance, row) in cluster.too_old() {
         anyhow::ensure!(
             before.get(&instance) == Some(&row),
-            "instance {instance} runs a release before 0.9, and a rolling upgrade works only from 0.9: stop all instances first, \
+            "instance {instance} runs a release before 0.10, and a rolling upgrade works only from 0.10: stop all instances first, \
              and then start this release"
         );
     }

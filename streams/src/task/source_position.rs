@@ -28,7 +28,7 @@ pub struct SourcePosition {
     pub cluster_id: Option<String>,
     /// By the number of the partition. A record without offsets changes nothing.
     ///
-    /// The copier keeps its bookmarks here too, under keys that are not numbers. Release 0.9 ignores those keys, but would
+    /// The copier keeps its bookmarks here too, under keys that are not numbers. An instance of the previous release would
     /// reject a record with another field.
     pub next_offsets: BTreeMap<String, i64>,
 }

@@ -27,7 +27,7 @@ pub trait Publication: Clone + PartialEq + Serialize + DeserializeOwned {
     fn identity(&self) -> (i64, i64);
     /// A short description, for a line about a difference.
     fn describe(&self) -> String;
-    /// The record as an instance without [`RealNumbers`](common::schema::Capability::RealNumbers) publishes it.
+    /// The record as release 0.9 published it, whose rates were whole numbers.
     #[must_use]
     fn with_whole_rates(self) -> Self;
     /// Its incident, if it has one.

@@ -1,6 +1,6 @@
 //! Handles the time in a report. A report from a fast clock counts from its arrival. Times are in ms since 1970.
 
-use common::{process::time::other_unit, schema::Capability};
+use common::process::time::other_unit;
 use streams::task::processor::{Context, Failure, Reason, Rejected, TaskRequest};
 
 use super::{ScenarioProcessor, update::ObjectUpdate};
@@ -33,8 +33,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
     ) -> Result<i64, Failure> {
         let now_ms = context.now_ms;
         let dated_ms = opinion.observed_at_ms;
-        let can_remember = context.all_have(Capability::SenderTimes)
-            && dated_ms.saturating_sub(now_ms) <= self.max_validity_ms;
+        let can_remember = dated_ms.saturating_sub(now_ms) <= self.max_validity_ms;
         if other_unit(dated_ms).is_some() || self.keys.is_some() && !can_remember {
             return Ok(dated_ms);
         }

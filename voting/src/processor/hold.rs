@@ -1,6 +1,6 @@
 //! The steps of an update that hold an alarm, and release it.
 
-use common::schema::{Basis, Capability, Cause, Event, ObjectState, Verdict as _};
+use common::schema::{Basis, Cause, Event, ObjectState, Verdict as _};
 
 use super::{findings::Findings, update::ObjectUpdate};
 use crate::{
@@ -9,11 +9,11 @@ use crate::{
 };
 
 impl<S: Scenario> ObjectUpdate<'_, S> {
-    /// See [`Object::store_hold`]. Until all instances can read that, an alarm is held only while it is the object's verdict.
+    /// See [`Object::store_hold`].
     #[inline]
     pub(super) fn store_hold(&self, object: &mut Object<S>) {
         let has_holds = !self.processor.scenario.held_verdicts().is_empty();
-        if (has_holds || object.hold.is_some()) && self.all_have(Capability::HeldAlarms) {
+        if has_holds || object.hold.is_some() {
             object.store_hold(self.processor.judge(), self.now_ms);
         }
     }
@@ -41,9 +41,6 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         if let Some(incident) = object.incident.take() {
             self.end_incident(*incident, Event::Over, operator);
         }
-        if !self.all_have(Capability::HeldAlarms) {
-            object.hold = None;
-        }
         // Without a timer, `finish` looks for the next expiry.
         self.cancel_timer(object);
         object.timer_ms = None;
@@ -63,7 +60,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             _ => return,
         };
         let held = S::Verdict::named(name).filter(|one| scenario.held_verdicts().contains(one));
-        if held.is_some() && self.all_have(Capability::HeldAlarms) {
+        if held.is_some() {
             object.hold.get_or_insert_default().verdict = held.map(verdict_index);
         }
     }

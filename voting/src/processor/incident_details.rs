@@ -1,7 +1,7 @@
 //! Records in an object's incident what its agents have found, and what operators have done.
 
 use common::schema::{
-    ActionKind, Capability, Incident, IncidentAction, IncidentDetails, Silence,
+    ActionKind, Incident, IncidentAction, IncidentDetails, Silence,
     incident::{MAX_LISTED, ReportedFinding},
 };
 
@@ -52,16 +52,9 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         }
     }
 
-    /// The details of an incident that begins now; `None` until all instances can read them. If the scenario `adds_up` the
-    /// measurements of all agents, each fresh vote is a finding.
-    pub(super) fn first_details(
-        &mut self,
-        object: &Object<S>,
-        adds_up: bool,
-    ) -> Option<IncidentDetails> {
-        if !self.all_have(Capability::IncidentDetails) {
-            return None;
-        }
+    /// The details of an incident that begins now. If the scenario `adds_up` the measurements of all agents, each fresh
+    /// vote is a finding.
+    pub(super) fn first_details(&mut self, object: &Object<S>, adds_up: bool) -> IncidentDetails {
         let mut details = IncidentDetails::default();
         let is_finding =
             |vote: &StoredVote<'_>| vote.counted && (adds_up || object.is_trouble(vote.verdict));
@@ -77,7 +70,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         for action in silence.into_iter().chain(action) {
             details.add_action(action);
         }
-        Some(details)
+        details
     }
 
     fn add_stored_finding(

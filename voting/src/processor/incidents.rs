@@ -79,8 +79,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
 
     #[inline(always)]
     fn total(&self, object: &Object<S>) -> Option<f64> {
-        let total = object.total(self.processor.judge(), self.now_ms)?;
-        self.storable(Measurement::new(None, Some(total))).rate
+        object.total(self.processor.judge(), self.now_ms)
     }
 
     /// Begins an incident, or moves the open one to its next phase. Finds the time at which it will be over.
@@ -164,7 +163,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         let total = self.total(object).filter(|_| object.override_.is_none());
         incident.measure(None, total, self.now_ms);
         list_agents(&mut incident, object, total.is_some(), began_ms);
-        incident.details = self.first_details(object, total.is_some());
+        incident.details = Some(self.first_details(object, total.is_some()));
         object.trouble.forget();
         if let Some(checks) = &mut object.checks {
             checks.clear_recurrences();
@@ -172,7 +171,6 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         let mut evidence = None;
         self.processor
             .measure_votes(&object.votes, |measured, at_ms| {
-                let measured = self.storable(measured);
                 incident.measure(measured.kind, measured.rate, at_ms);
                 evidence::raise(&mut evidence, measured);
             });

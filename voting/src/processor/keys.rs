@@ -3,10 +3,7 @@
 
 use std::borrow::Cow;
 
-use common::schema::{
-    Capability,
-    urls::{has_query, hide_queries},
-};
+use common::schema::urls::{has_query, hide_queries};
 use streams::task::processor::{Context, Failure, Reason, Rejected};
 
 use crate::{object::Object, scenario::Scenario};
@@ -39,11 +36,10 @@ fn is_canonical_key<S: Scenario>(key: &[u8], object_id: &str) -> Result<(), Reje
     Err(Rejected::new(Reason::KeyMismatch, hide_queries(&why)))
 }
 
-/// Returns the key for a record whose own `key` shows the query of a URL. Until all instances hide queries, the record
-/// keeps its key, because the owner of the other one might reject it.
+/// Returns the key for a record whose own `key` shows the query of a URL.
 #[inline(always)]
-pub(super) fn key_without_query<S: Scenario>(key: &[u8], layout: u8) -> Option<Vec<u8>> {
-    if !key.contains(&b'?') || !Capability::HiddenQueries.is_in(layout) {
+pub(super) fn key_without_query<S: Scenario>(key: &[u8]) -> Option<Vec<u8>> {
+    if !key.contains(&b'?') {
         return None;
     }
     let id = str::from_utf8(key).ok().filter(|id| has_query(id))?;
@@ -64,7 +60,7 @@ pub(super) fn is_for_another_key<S: Scenario>(
     if context.objects.entry(key)?.get().is_some() {
         return Ok(false);
     }
-    let hidden = key_without_query::<S>(key, context.layout).filter(|_| !expects_version);
+    let hidden = key_without_query::<S>(key).filter(|_| !expects_version);
     let other = hidden.or_else(|| other_spelling::<S>(key, object_id));
     let is_other = other.is_some();
     if let Some(other) = other {

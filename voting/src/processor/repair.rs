@@ -2,7 +2,7 @@
 
 use common::{
     avro::wire,
-    schema::{Basis, Capability, ObjectState, Severity, Verdict as _},
+    schema::{Basis, ObjectState, Severity, Verdict as _},
 };
 use streams::task::{
     hooks::KeyOutputs,
@@ -89,7 +89,7 @@ pub(super) fn repair<S: Scenario>(
     });
     if let Some(state) = ahead {
         let object = entry.get_mut_or(Object::default);
-        adopt_votes(object, state, update.all_have(Capability::RealNumbers));
+        adopt_votes(object, state);
         object
             .current
             .get_or_insert_with(|| reconcile::current_of::<S>(state));
@@ -114,7 +114,7 @@ pub(super) fn repair<S: Scenario>(
 /// Makes `state` the state of an object from a backup. The object keeps its own silences, so the caller must publish the
 /// result if they differ.
 pub(crate) fn adopt_state<S: Scenario>(object: &mut Object<S>, state: &ObjectState) {
-    adopt_votes(object, state, true);
+    adopt_votes(object, state);
     reconcile::adopt_notes(object, state, state.since_ms);
     let next = reconcile::current_of::<S>(state);
     TransitionHistory::add(&mut object.history, object.current.as_ref(), &next, None);
@@ -125,7 +125,7 @@ pub(crate) fn adopt_state<S: Scenario>(object: &mut Object<S>, state: &ObjectSta
 }
 
 /// Takes over the votes whose reports Kafka has lost. Without them, the object would go back to an earlier verdict.
-fn adopt_votes<S: Scenario>(object: &mut Object<S>, state: &ObjectState, has_real_numbers: bool) {
+fn adopt_votes<S: Scenario>(object: &mut Object<S>, state: &ObjectState) {
     let is_normal = state.severity == Some(Severity::Normal);
     let was_held = object
         .hold
@@ -138,11 +138,6 @@ fn adopt_votes<S: Scenario>(object: &mut Object<S>, state: &ObjectState, has_rea
     object.evidence = state.evidence.clone().filter(|_| !is_normal).map(Box::new);
     for vote in &state.votes {
         if let Some(value) = StoredValue::labelled::<VoteOf<S>>(&vote.verdict) {
-            let value = if has_real_numbers {
-                value
-            } else {
-                value.in_steps()
-            };
             let opinion = Opinion::new("", &vote.agent_id, value, vote.observed_at_ms)
                 .with_weight(vote.weight.try_into().unwrap_or(1));
             object.recover_vote(&opinion.with_sequence(vote.sequence));

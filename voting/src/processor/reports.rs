@@ -1,6 +1,6 @@
 //! Processes the reports of agents: decodes a report, finds its place in the object, and stores it as the agent's vote.
 
-use common::schema::{Capability, Cause, CheckFields, urls::hide_queries};
+use common::schema::{Cause, CheckFields, urls::hide_queries};
 use streams::task::processor::{Context, Failure, Reason, Record, Rejected};
 
 use super::{
@@ -16,8 +16,8 @@ use crate::{
         Object, VoteOutcome, VotePosition,
         early::{Novelty, SignedReport},
     },
-    scenario::{Scenario, VoteOf, VoteValue as _, checked_opinion},
-    votes::{MAX_VOTES_BYTES, Opinion, StoredValue, VotePace},
+    scenario::{Scenario, VoteOf, checked_opinion},
+    votes::{MAX_VOTES_BYTES, Opinion},
 };
 
 /// A report in its three forms.
@@ -83,10 +83,6 @@ impl<S: Scenario> ScenarioProcessor<S> {
         if !self.weights.is_empty() && opinion.weight == 1 {
             opinion.weight = self.weights.get(opinion.agent_id).copied().unwrap_or(1);
         }
-        if opinion.verdict.number().is_some() && !context.all_have(Capability::RealNumbers) {
-            let in_steps = StoredValue::of(opinion.verdict).in_steps();
-            opinion.verdict = in_steps.read().unwrap_or(opinion.verdict);
-        }
         let report = AgentReport {
             record,
             decoded: report,
@@ -111,7 +107,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
         self.admit(report, context)?;
-        if let Some(key) = key_without_query::<S>(report.record.key, context.layout) {
+        if let Some(key) = key_without_query::<S>(report.record.key) {
             context.process_under(key);
             return Ok(());
         }
@@ -279,15 +275,12 @@ impl<S: Scenario> ScenarioProcessor<S> {
         &self,
         update: &mut ObjectUpdate<'_, S>,
         object: &mut Object<S>,
-        mut slot: VoteSlot,
+        slot: VoteSlot,
         report: &AgentReport<'_, '_, S>,
     ) -> Findings {
         let opinion = report.opinion;
         let now_ms = update.now_ms;
         let freshness_ms = self.scenario.freshness_ms();
-        if !update.all_have(Capability::SenderTimes) {
-            slot.position.pace = VotePace::NONE;
-        }
         let lifetime_ms = slot.position.pace.lifetime_ms(freshness_ms);
         let expires_at_ms = opinion.observed_at_ms.saturating_add(lifetime_ms);
         let is_fresh = expires_at_ms > now_ms;
@@ -350,7 +343,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         position: VotePosition,
         report: &AgentReport<'_, '_, S>,
     ) {
-        let measure = || update.storable(self.scenario.measurement(report.decoded));
+        let measure = || self.scenario.measurement(report.decoded);
         if !object.is_normal() {
             evidence::raise(&mut object.evidence, measure());
         }

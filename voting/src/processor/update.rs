@@ -3,7 +3,7 @@
 //! [`ObjectUpdate::finish`] lists the steps. The step of a feature is in that feature's file, such as `expiry.rs`, `mutes.rs` or
 //! `incidents.rs`, and returns its [`Findings`].
 
-use common::schema::{Capability, Cause, IncidentAction, number::split_rate};
+use common::schema::{Cause, IncidentAction};
 use streams::task::{
     Original, clock::LogClock, epoch::Outputs, objects::Objects, processor::Context, timers::Timers,
 };
@@ -17,7 +17,7 @@ use super::{
 use crate::{
     agents::changes::{Change, Suppressions},
     object::{Explanation, Object, history::HistoryCommand},
-    scenario::{Measurement, Scenario},
+    scenario::Scenario,
 };
 
 /// One change of one object, with what its steps need from the task.
@@ -35,8 +35,6 @@ pub(crate) struct ObjectUpdate<'a, S: Scenario> {
     pub(super) change: Option<&'a Change<'a>>,
     /// Set if the change is a copied report, or a timer that is due before that.
     pub(crate) original: Option<Original>,
-    /// The layout that all running instances have.
-    layout: u8,
     pub(crate) clock: &'a LogClock,
     pub(super) timers: &'a mut Timers,
     pub(crate) outputs: &'a mut Outputs,
@@ -59,7 +57,6 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             first_action: None,
             change: None,
             original: context.original,
-            layout: context.layout,
             clock: context.clock,
             timers: &mut *context.timers,
             outputs: &mut *context.outputs,
@@ -67,24 +64,9 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         (update, &mut *context.objects)
     }
 
-    /// Do all running instances have this capability?
-    #[inline(always)]
-    pub(super) fn all_have(&self, capability: Capability) -> bool {
-        capability.is_in(self.layout)
-    }
-
     /// The key as text. The task has refused keys that are not UTF-8.
     pub(crate) fn object_id(&self) -> &'a str {
         str::from_utf8(self.key).unwrap_or_default()
-    }
-
-    /// A measurement as the object may store it.
-    #[inline(always)]
-    pub(super) fn storable<'r>(&self, mut measured: Measurement<'r>) -> Measurement<'r> {
-        if !self.all_have(Capability::RealNumbers) {
-            measured.rate = split_rate(measured.rate).0.map(|whole| whole as f64);
-        }
-        measured
     }
 
     /// Completes the change. `found` begins with what the caller knows, such as the expiry of a new vote or override.
@@ -165,7 +147,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
         let is_normal = object.is_normal();
         if object.evidence.is_none() && !is_normal {
             self.processor.measure_votes(&object.votes, |measured, _| {
-                evidence::raise(&mut object.evidence, self.storable(measured));
+                evidence::raise(&mut object.evidence, measured);
             });
         }
         let why = self.explain(object);

@@ -41,8 +41,7 @@ impl StoredValue {
         }
     }
 
-    /// The value for instances without [`RealNumbers`](common::schema::Capability::RealNumbers): a number is rounded down to one
-    /// of 256 steps.
+    /// The value as release 0.9 stored it: a number is rounded down to one of 256 steps.
     pub(crate) fn in_steps(self) -> Self {
         self.index.into()
     }

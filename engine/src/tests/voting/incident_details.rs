@@ -1,9 +1,9 @@
 //! An incident keeps what its agents found and what operators did, and an undo reverts only its own action.
 
 use common::schema::{
-    ActionKind, Capability, CheckFields, ClearAcknowledgement, ClearOverride, ClearSilence,
-    Command, Incident, IncidentDetails, MuteAgent, SetAcknowledgement, SetPatternSilence,
-    SetSilence, Undo, Undoing, UnmuteAgent, WithdrawVote,
+    ActionKind, CheckFields, ClearAcknowledgement, ClearOverride, ClearSilence, Command, Incident,
+    IncidentDetails, MuteAgent, SetAcknowledgement, SetPatternSilence, SetSilence, Undo, Undoing,
+    UnmuteAgent, WithdrawVote,
 };
 
 use super::*;
@@ -176,18 +176,6 @@ fn each_open_check_from_before_the_alarm_is_a_finding() {
         .into_iter()
         .filter_map(|one| one.kind);
     assert_eq!(Vec::from_iter(kinds), ["shell", "miner", "rootkit"]);
-}
-
-#[test]
-fn an_incident_has_no_details_while_the_previous_release_runs() {
-    let mut site = Site::new();
-    site.0.run_release_with(Capability::PREVIOUS_LAYOUT);
-    for agent in ["a", "b"] {
-        site.0.report(SITE, &report(agent, UnderAttack, T0, 1));
-    }
-    site.0
-        .set_acknowledgement(&SetAcknowledgement::new(SITE, T0));
-    assert_eq!(site.incident().details, None);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::{
 };
 
 use common::schema::{
-    Capability, CheckFields, SiteAttackReport,
+    CheckFields, SiteAttackReport,
     SiteAttackVerdict::{self, Clear, UnderAttack},
     UnmuteAgent,
 };
@@ -204,21 +204,6 @@ fn the_highest_check_of_an_agent_is_its_vote() {
         assert_eq!(votes(&mut driver), [vote]);
         driver.crash();
     }
-}
-
-#[test]
-fn beside_the_previous_release_rows_have_only_whole_numbers() {
-    let mut driver = TestDriver::<Load>::with_flags(&[], T0);
-    driver.run_release_with(Capability::PREVIOUS_LAYOUT);
-    driver.report(SITE, &report("a", 7.6, T0));
-    driver.report(SITE, &report("b", 999.5, T0));
-    assert_eq!(votes(&mut driver), ["7", "255"]);
-    let evidence = driver.state(SITE).unwrap().evidence.unwrap();
-    assert_eq!(evidence.measured(), Some(1_000.0));
-
-    driver.run_release_with(Capability::NEWEST_LAYOUT);
-    driver.report(SITE, &report("a", 7.6, T0 + 1));
-    assert_eq!(votes(&mut driver), ["7.6", "255"]);
 }
 
 #[test]

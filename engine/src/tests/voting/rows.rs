@@ -199,13 +199,16 @@ const WITH_INCIDENT: &[u8] = b"\x06\x01\xc0\xc9\xb2\xfe\xf9b\x01\x01\x01\x01\x01
 #[test]
 fn a_history_is_read_with_and_without_its_incident() {
     let mut driver = driver(majority::Rules::default());
-    driver.run_release_with(common::schema::Capability::PREVIOUS_LAYOUT);
     history(&mut driver);
+    // The details of an incident are in a section, which these layouts do not have.
+    let mut object = driver.value(SITE).unwrap();
+    object.incident.as_mut().unwrap().details = None;
     assert_eq!(
-        row(&driver.value(SITE).unwrap()).escape_ascii().to_string(),
+        row(&object).escape_ascii().to_string(),
         WITH_INCIDENT.escape_ascii().to_string()
     );
-    let with_incident = driver.transitions().pop().unwrap().1.unwrap();
+    let mut with_incident = driver.transitions().pop().unwrap().1.unwrap();
+    with_incident.incident.as_mut().unwrap().details = None;
     let without_incident = ObjectState {
         incident: None,
         ..with_incident.clone()

@@ -1,6 +1,10 @@
 //! The query of a URL is neither a part of a key, nor of anything that is published.
 
-use common::schema::{Capability, DeleteObject, IfVersion, urls::hide_queries};
+use common::schema::{DeleteObject, IfVersion, urls::hide_queries};
+use streams::{
+    store::{OBJECT, row_key},
+    task::processor::Value as _,
+};
 
 use super::*;
 
@@ -21,13 +25,14 @@ fn published_ids(driver: &mut TestDriver<Sites>) -> Vec<String> {
     ids
 }
 
-/// A driver with one object that is stored under [`URL`], after the last instance that shows queries has stopped.
+/// A driver with one object that is stored under [`URL`], as release 0.9 stored it.
 fn upgraded() -> TestDriver<Sites> {
+    let mut writer = driver(majority::Rules::default());
+    vote(&mut writer, URL, "a");
+    let mut row = Vec::new();
+    writer.value(&hide_queries(URL)).unwrap().encode(&mut row);
     let mut driver = driver(majority::Rules::default());
-    driver.run_release_with(Capability::HiddenQueries.layout() - 1);
-    vote(&mut driver, "Shop.Example/up?key=k7", "a");
-    assert_eq!(published_ids(&mut driver), [URL]);
-    driver.run_release_with(Capability::NEWEST_LAYOUT);
+    driver.restore(&[(row_key(OBJECT, URL.as_bytes()), row)].into());
     driver
 }
 

@@ -2,7 +2,7 @@
 
 use engine::{
     scenario::Scenario as _,
-    schema::{Capability, CheckFields, Event, MuteAgent, Phase, UnmuteAgent},
+    schema::{CheckFields, Event, MuteAgent, Phase, UnmuteAgent},
     testing::twin::Twins,
 };
 use serde_json::json;
@@ -199,20 +199,6 @@ fn the_rules_of_today_say_what_is_held() {
         new.wait(HOUR_MS);
         assert_eq!(new.verdict(), expected);
     }
-}
-
-#[test]
-fn during_an_upgrade_an_alarm_is_held_and_released_without_new_rows() {
-    let mut host = Host::new(RULES);
-    host.0.run_release_with(Capability::PREVIOUS_LAYOUT);
-    host.both_say("COMPROMISED");
-    host.wait(2 * HOUR_MS);
-    assert!(host.state().is_held());
-    let has_sections = |host: &mut Host| host.row()[0] == 9;
-    assert!(!has_sections(&mut host));
-    host.release();
-    assert_eq!(host.verdict(), "CLEAN");
-    assert!(!has_sections(&mut host));
 }
 
 #[test]

@@ -55,10 +55,8 @@ pub(super) struct AlertingFacts {
     /// For each agent: the number of alarms that it votes for.
     votes_in_alarms: BTreeMap<String, u64>,
     missed: Option<MissedTrouble>,
-    #[serde(default)]
     lost_voters: LostVoters,
     /// Has a hook recently received a log?
-    #[serde(default)]
     pub(super) has_logs: bool,
     #[serde(flatten)]
     schedule: WorkSchedule,

@@ -312,9 +312,10 @@ fn an_instance_that_cannot_read_the_plan_does_not_block_the_election() {
 }
 
 #[test]
-fn the_previous_release_counts_until_it_has_left_or_cannot_come_back() {
+fn a_lower_layout_counts_until_its_instance_has_left_or_cannot_come_back() {
+    let lower = OBJECT_LAYOUT - 1;
     let earlier = InstanceRow {
-        object_layout: PREVIOUS_LAYOUT,
+        object_layout: lower,
         ..row("b", 2)
     };
     let mut cluster = cluster("a", &["b"]);
@@ -322,7 +323,7 @@ fn the_previous_release_counts_until_it_has_left_or_cannot_come_back() {
     cluster.on_row("b", Some(earlier.clone()));
     for beat in 2..GRACE {
         cluster.on_row("a", Some(row("a", beat.into())));
-        assert_eq!(cluster.object_layout(), PREVIOUS_LAYOUT, "beat {beat}");
+        assert_eq!(cluster.object_layout(), lower, "beat {beat}");
     }
     cluster.on_row("a", Some(row("a", u64::from(GRACE) + 1)));
     cluster.on_row("a", Some(row("a", u64::from(GRACE) + 2)));
@@ -333,7 +334,7 @@ fn the_previous_release_counts_until_it_has_left_or_cannot_come_back() {
     );
 
     cluster.on_row("b", Some(earlier.clone()));
-    assert_eq!(cluster.object_layout(), PREVIOUS_LAYOUT);
+    assert_eq!(cluster.object_layout(), lower);
     let left = InstanceRow {
         status: InstanceStatus::Left,
         ..earlier

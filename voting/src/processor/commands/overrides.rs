@@ -1,8 +1,6 @@
 //! Sets and ends the override of an object, and releases a held alarm.
 
-use common::schema::{
-    Action, ActionKind, Capability, Cause, ClearOverride, SetState, Severity, Verdict as _,
-};
+use common::schema::{Action, ActionKind, Cause, ClearOverride, SetState, Severity, Verdict as _};
 use streams::task::processor::{Failure, Reason, Rejected};
 
 use super::{Apply, Target, admission::check_end};
@@ -58,9 +56,7 @@ impl Apply for SetState {
             note: self.note,
             set_at_ms: self.issued_at_ms,
             expires_at_ms,
-            ends_with_incident: is_dismissal
-                && object.incident.is_some()
-                && update.all_have(Capability::SenderTimes),
+            ends_with_incident: is_dismissal && object.incident.is_some(),
         }));
         update.finish(
             object,
