@@ -181,7 +181,7 @@ if [ "$scope" != operations ]; then
   stage "guarantees, list, README and tutorial, on real servers" test_guarantees "not $with_other_tools"
 fi
 if [ "$scope" = quick ]; then exit 0; fi
-stage "unit tests of the bench, the soak and the programs of release 0.9" unit_tests "($of_later_crates) - ($repeated)"
+stage "unit tests of the bench, the soak and the programs of release 0.10" unit_tests "($of_later_crates) - ($repeated)"
 stage "page, monitors, snapshots, services, watchdog, registries, installation and manifests, on real servers" \
   test_operations "$guarantees & $with_other_tools | default()"
 stage "lints of the benchmarks" cargo check --locked -p microbench --benches
