@@ -2,12 +2,20 @@
 
 #![cfg(test)]
 
-use std::{collections::BTreeMap, fs, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    ffi::OsStr,
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use serde::Serialize;
 use serde_json::Value;
 
+mod holds;
 mod objects;
+mod previous_release;
 mod records;
 mod rule_files;
 mod service;
@@ -19,7 +27,7 @@ struct Release(u8);
 impl Release {
     /// This release and all later ones. Prints each, so that the output of a failed test ends with its release.
     fn and_later(self) -> impl Iterator<Item = Self> {
-        (self.0..=9)
+        (self.0..=10)
             .map(Self)
             .inspect(|release| println!("release 0.{}", release.0))
     }
@@ -60,6 +68,22 @@ fn schemas() -> Vec<(u32, Value)> {
         schemas.extend(ids.into_iter().map(|id| (id, entry["schema"].clone())));
     }
     schemas
+}
+
+/// Runs `backtest --json` in `folder`, and returns a value for each line that it prints.
+fn backtest(folder: &Path, args: impl IntoIterator<Item: AsRef<OsStr>>) -> Vec<Value> {
+    let output = Command::new(env!("CARGO_BIN_EXE_state-service"))
+        .args(["backtest", "--json"])
+        .args(args)
+        .env_clear()
+        // Some logs have times without a zone.
+        .env("TZ", "UTC")
+        .current_dir(folder)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let values = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
+    values.map(Result::unwrap).collect()
 }
 
 fn from_hex(text: &str) -> Vec<u8> {

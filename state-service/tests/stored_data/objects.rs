@@ -7,7 +7,7 @@ use common::schema::{
     SiteAttackVerdict::{self, Clear, UnderAttack},
 };
 use engine::{
-    scenario::Scenario as _,
+    scenario::Scenario,
     testing::{TestDriver, rules},
 };
 use serde_json::{Value, json};
@@ -67,8 +67,12 @@ fn state(driver: &mut Driver, site: &str) -> Value {
     to_json(driver.state(site))
 }
 
-fn wait(driver: &mut Driver, minutes: i64) {
+/// Lets time pass, while the source topic has no new records.
+pub(crate) fn wait<S: Scenario>(driver: &mut TestDriver<S>, minutes: i64) {
     driver.advance_to(driver.now_ms() + minutes * MINUTE_MS);
+    // Timers that wait for copies fire only after a tick.
+    driver.tick(false);
+    driver.advance_to(driver.now_ms());
 }
 
 /// The reports of an object, in the form of `objects.json`.
@@ -254,6 +258,64 @@ fn a_grace_period_continues_and_ends() {
     }
 }
 
+/// Both agents have repeated their vote every five minutes.
+#[test]
+fn a_steady_vote_expires_after_three_missed_repeats() {
+    for release in Release(10).and_later() {
+        let mut driver = restore(release);
+        for (minutes, verdict) in [(13, "CLEAR"), (7, "UNDETERMINED")] {
+            wait(&mut driver, minutes);
+            assert_eq!(state(&mut driver, "steady.example")["verdict"], verdict);
+        }
+        assert_eq!(state(&mut driver, "calm.example")["verdict"], "CLEAR");
+    }
+}
+
+#[test]
+fn a_dismissal_ends_with_its_incident() {
+    for release in Release(10).and_later() {
+        let mut driver = restore(release);
+        for site in ["dismissed.example", "overridden.example"] {
+            vote(&mut driver, site, "berlin", Clear);
+            vote(&mut driver, site, "paris", Clear);
+        }
+        wait(&mut driver, 20);
+        assert!(state(&mut driver, "dismissed.example")["override"].is_null());
+        assert!(state(&mut driver, "overridden.example")["override"].is_object());
+    }
+}
+
+#[test]
+fn an_incident_keeps_its_details_when_it_gets_new_ones() {
+    for release in Release(10).and_later() {
+        let mut driver = restore(release);
+        let before = state(&mut driver, "undone.example");
+        let mut expected = before["incident"]["details"].clone();
+        assert_eq!(expected["action_count"], 2);
+        vote(&mut driver, "undone.example", "rome", UnderAttack);
+        let findings = expected["findings"].as_array_mut().unwrap();
+        findings.push(json!({"agent_id": "rome"}));
+        let after = state(&mut driver, "undone.example");
+        assert_contains(&after["incident"]["details"], &expected, "details");
+    }
+}
+
+#[test]
+fn copied_votes_expire_only_when_all_copies_have_arrived() {
+    for release in Release(10).and_later() {
+        let mut driver = restore(release);
+        let verdict = |driver: &mut Driver| {
+            let mut published = driver.transitions().into_iter();
+            let (_, state) = published.rfind(|(site, _)| site == "copied.example")?;
+            Some(state?.verdict)
+        };
+        driver.advance_to(driver.now_ms() + 61 * MINUTE_MS);
+        assert_eq!(verdict(&mut driver), None);
+        wait(&mut driver, 0);
+        assert_eq!(verdict(&mut driver).as_deref(), Some("UNDETERMINED"));
+    }
+}
+
 /// The agent `berlin` has reported three events, and `paris` two. Each agent needs three.
 #[test]
 fn stored_events_count_together_with_new_ones() {
@@ -307,14 +369,22 @@ fn a_tick_with_an_avro_value_is_still_a_tick() {
 
 #[test]
 fn the_position_in_a_source_topic_is_kept() {
-    let driver = restore(Release(9));
-    let position = SourcePosition::stored(driver.store(), "sites-9b.source").unwrap();
-    assert_eq!(position.unwrap().next_offsets, [("0".to_owned(), 2)].into());
+    for (release, topic) in [
+        (Release(9), "sites-9b.source"),
+        (Release(10), "sites-10.source"),
+    ] {
+        let position = SourcePosition::stored(restore(release).store(), topic).unwrap();
+        assert_eq!(position.unwrap().next_offsets["0"], 2);
+    }
 }
 
 #[test]
 fn a_store_on_disk_has_the_rows_of_its_changelog() {
-    for (release, application_id) in [(Release(1), "sites-1a"), (Release(9), "sites-9b")] {
+    for (release, application_id) in [
+        (Release(1), "sites-1a"),
+        (Release(9), "sites-9b"),
+        (Release(10), "sites-10"),
+    ] {
         let folder = tempfile::tempdir().unwrap();
         let partition = folder.path().join("0");
         fs::create_dir(&partition).unwrap();

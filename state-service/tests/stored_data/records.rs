@@ -4,7 +4,7 @@ use common::{
     avro::{Schema, wire},
     schema,
 };
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use streams::{
     membership::{InstanceRow, PlanRow},
@@ -12,6 +12,12 @@ use streams::{
 };
 
 use crate::{Release, assert_contains, from_hex, schemas, to_json};
+
+/// The types of the commands do not have this field of their schemas.
+#[derive(Deserialize)]
+struct UndoField {
+    undo: Option<schema::Undo>,
+}
 
 /// Reads an Avro record into today's type for it, and returns that as JSON.
 pub(crate) fn read(value: &[u8]) -> Value {
@@ -21,6 +27,7 @@ pub(crate) fn read(value: &[u8]) -> Value {
     let (id, datum) = wire::split(value).unwrap();
     let (_, writer) = schemas().into_iter().find(|one| one.0 == id).unwrap();
     let read = match writer["name"].as_str().unwrap() {
+        "ClearAcknowledgement" => read_as::<schema::ClearAcknowledgement>,
         "ClearOverride" => read_as::<schema::ClearOverride>,
         "DeadLetter" => read_as::<schema::DeadLetter>,
         "DeleteObject" => read_as::<schema::DeleteObject>,
@@ -39,7 +46,12 @@ pub(crate) fn read(value: &[u8]) -> Value {
         "WithdrawVote" => read_as::<schema::WithdrawVote>,
         name => panic!("this test has no type for {name}"),
     };
-    read(&Schema::parse(id, &writer.to_string()).unwrap(), datum)
+    let writer = Schema::parse(id, &writer.to_string()).unwrap();
+    let mut fields = read(&writer, datum);
+    if let Some(undo) = writer.read::<UndoField>(datum).unwrap().undo {
+        fields["undo"] = to_json(undo);
+    }
+    fields
 }
 
 #[test]

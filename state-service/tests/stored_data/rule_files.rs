@@ -1,10 +1,10 @@
-//! Runs the first rule files, which users have copied and edited.
+//! Runs the first rule files and lookup tables, which users have copied and edited.
 
-use std::{fs, process::Command};
+use std::fs;
 
 use serde_json::{Value, json};
 
-use crate::{Release, assert_contains};
+use crate::{Release, assert_contains, backtest};
 
 const NOON_MS: i64 = 1_769_860_800_000;
 
@@ -18,16 +18,13 @@ fn incidents(rule_file: &str, field: &str, values: &[Value]) -> Value {
     }
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("reports"), recording).unwrap();
-    let output = Command::new(env!("CARGO_BIN_EXE_state-service"))
-        .args(["backtest", "--json", "--recording=reports", "--scenario"])
-        .arg(Release(3).path(rule_file))
-        .env_clear()
-        .current_dir(&folder)
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{output:?}");
-    let result: Value = serde_json::from_slice(&output.stdout).unwrap();
-    result["troubles"][0]["new"].clone()
+    let rule_file = Release(3).path(rule_file);
+    let args = [
+        "--recording=reports",
+        "--scenario",
+        rule_file.to_str().unwrap(),
+    ];
+    backtest(folder.path(), args)[0]["troubles"][0]["new"].clone()
 }
 
 #[test]
@@ -46,4 +43,22 @@ fn a_rule_file_with_a_median_keeps_its_meaning() {
     let expected =
         json!([{"verdict": "VERY_SLOW", "began_ms": NOON_MS + 4_000, "ended_ms": NOON_MS + 6_000}]);
     assert_contains(&found, &expected, "incidents");
+}
+
+#[test]
+fn a_mapping_with_lookup_tables_keeps_its_meaning() {
+    let alert = json!({
+        "timestamp": "2026-01-31T12:00:00Z", "event_type": "alert", "src_ip": "10.0.0.11", "dest_ip": "10.0.0.21",
+        "alert": {"signature": "Beacon", "severity": 1},
+    });
+    let samples = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&samples, alert.to_string()).unwrap();
+    let samples = samples.path().to_str().unwrap();
+    let args = ["--scenario=hosts.toml", "--mapping=suricata.toml", samples];
+    let found = backtest(&Release(10).path(""), args);
+    let expected = json!([
+        {"object_id": "web-1", "verdict": "COMPROMISED", "team": "shop"},
+        {"object_id": "db-1", "verdict": "COMPROMISED", "team": "data"},
+    ]);
+    assert_contains(&found[0]["reports"], &expected, "reports");
 }

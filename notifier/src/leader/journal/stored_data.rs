@@ -44,7 +44,9 @@ fn deliver(policy: &mut NotificationPolicy, from_ms: i64) -> Vec<String> {
 /// The mail server has accepted all emails to `ops`, and none to `down`.
 #[test]
 fn a_journal_continues_without_a_lost_or_repeated_message() {
-    for release in ["0.2", "0.3", "0.4", "0.5", "0.6", "0.7", "0.8", "0.9"] {
+    for release in [
+        "0.2", "0.3", "0.4", "0.5", "0.6", "0.7", "0.8", "0.9", "0.10",
+    ] {
         let (mut policy, stopped_ms) = restore(release);
         let pending = deliver(&mut policy, stopped_ms);
         let is_for_down = |line: &String| line.starts_with("down@");

@@ -61,11 +61,13 @@ fn fractions_and_large_numbers_count_as_they_were_sent() {
     }
 }
 
-/// Opens the row that release 0.9 has stored for the reports 100.5, 987.6 and 30,000; the last one is a check. Returns the
-/// explanation before and after the first two are repeated.
-fn open_row_of_release_0_9(index: usize) -> [String; 2] {
-    let all: Value =
-        serde_json::from_str(include_str!("../../../../tests/data/0.9/numbers.json")).unwrap();
+/// Rows for the reports 100.5, 987.6 and 30,000; the last one is a check.
+const ROWS_OF_0_9: &str = include_str!("../../../../tests/data/0.9/numbers.json");
+/// The same, but the check has 30,000.5. In the first row, the other reports have 0.25 and 0.99.
+const ROWS_OF_0_10: &str = include_str!("../../../../tests/data/0.10/numbers.json");
+
+fn restore(rows: &str, index: usize) -> TestDriver<FromFile> {
+    let all: Value = serde_json::from_str(rows).unwrap();
     let stored = &all[index];
     let mut driver = driver(
         stored["file"].as_str().unwrap(),
@@ -82,6 +84,12 @@ fn open_row_of_release_0_9(index: usize) -> [String; 2] {
         .step_by(2)
         .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap());
     driver.restore(&[(b"oshop".to_vec(), row.collect())].into());
+    driver
+}
+
+/// Opens a stored row. Returns the explanation before and after the first two agents report 100.5 and 987.6.
+fn open_row(rows: &str, index: usize) -> [String; 2] {
+    let mut driver = restore(rows, index);
     let states = [
         report(&mut driver, &[]),
         report(&mut driver, &[100.5, 987.6]),
@@ -93,23 +101,48 @@ fn open_row_of_release_0_9(index: usize) -> [String; 2] {
 #[test]
 fn stored_whole_numbers_keep_their_value() {
     assert_eq!(
-        open_row_of_release_0_9(0),
+        open_row(ROWS_OF_0_9, 0),
         ["mean 203.33, SLOW from 200", "mean 447.7, SLOW from 200"]
     );
 }
 
 #[test]
 fn stored_steps_keep_their_value() {
-    assert_eq!(open_row_of_release_0_9(1), ["median 980, SLOW from 200"; 2]);
+    assert_eq!(open_row(ROWS_OF_0_9, 1), ["median 980, SLOW from 200"; 2]);
 }
 
 #[test]
 fn stored_steps_of_a_sum_without_a_step_keep_their_value() {
     assert_eq!(
-        open_row_of_release_0_9(2),
+        open_row(ROWS_OF_0_9, 2),
         [
             "sum 2085 or more, SLOW from 1500",
             "sum 2088 or more, SLOW from 1500"
         ]
+    );
+}
+
+#[test]
+fn stored_real_numbers_keep_their_value() {
+    assert_eq!(
+        open_row(ROWS_OF_0_10, 0),
+        ["mean 10001, SLOW from 200", "mean 10363, SLOW from 200"]
+    );
+    let state = report(&mut restore(ROWS_OF_0_10, 0), &[]);
+    assert_eq!(votes(&state), ["0.25", "0.99", "30000.5"]);
+    let peak = state.incident.unwrap().peak.unwrap();
+    assert_eq!(peak.exact_rate, Some(30_000.5));
+}
+
+#[test]
+fn stored_real_numbers_are_still_rounded_to_their_step() {
+    assert_eq!(open_row(ROWS_OF_0_10, 1), ["median 980, SLOW from 200"; 2]);
+}
+
+#[test]
+fn stored_real_numbers_of_a_sum_are_still_capped() {
+    assert_eq!(
+        open_row(ROWS_OF_0_10, 2),
+        ["sum 2089 or more, SLOW from 1500"; 2]
     );
 }
