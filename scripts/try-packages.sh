@@ -88,7 +88,8 @@ stop_services() {
 has_mail() { grep -rliE "^subject:.*$1" "$work/mail" | xargs -r grep -li '^to:.*edited@example.com' | grep -q .; }
 set_attacked() { curl -sSf -X PUT "$api/v1/objects/$1?wait=30s" -H 'content-type: application/json' -d '{"verdict": "UNDER_ATTACK"}' >/dev/null; }
 
-sed -i 's/root@localhost/edited@example.com/' "$root/etc/shared-state/notifier.toml"
+# As that file says, a recipient on another machine needs a sender.
+sed -i 's/root@localhost/edited@example.com/; s/^# from =/from =/' "$root/etc/shared-state/notifier.toml"
 start_services
 if [ $# != 0 ]; then
   set_attacked old.example.com
