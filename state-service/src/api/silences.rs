@@ -158,7 +158,7 @@ pub(super) async fn list(
         silences = app.objects.pattern_silences(&scope, tolerance).await?;
     }
     if let Some(id) = &options.object {
-        let id = app.objects.new_id(id);
+        let id = app.objects.scenario.new_id(id);
         silences.retain(|one| {
             ObjectPatterns::new(&one.silence.objects).is_ok_and(|group| group.matches(&id))
         });

@@ -87,7 +87,7 @@ impl ObjectService {
     /// acknowledged.
     async fn move_url(&self, id: String, row: Vec<u8>) -> Result<()> {
         let object = StoredObject::decode(&row).map_err(anyhow::Error::msg)?;
-        let new_id = self.new_id(&id).into_owned();
+        let new_id = self.scenario.new_id(&id).into_owned();
         if new_id.len() > self.max_object_id_bytes || has_query(&new_id) {
             tracing::error!(
                 new_id,

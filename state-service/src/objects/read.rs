@@ -1,6 +1,6 @@
 //! Reads an object's state, and turns its row into reports and history.
 
-use std::{borrow::Cow, time::Duration};
+use std::time::Duration;
 
 use axum::http::StatusCode;
 use common::{
@@ -117,18 +117,10 @@ impl ObjectService {
         Ok((read, found))
     }
 
-    /// The id that a new object gets: the scenario's canonical spelling of `id`, without the query of a URL.
-    pub(crate) fn new_id<'i>(&self, id: &'i str) -> Cow<'i, str> {
-        match urls::hide_queries(id) {
-            Cow::Borrowed(id) => self.scenario.canonical(id),
-            Cow::Owned(id) => self.scenario.canonical(&id).into_owned().into(),
-        }
-    }
-
     /// Returns the id under which an object is stored: `id` itself if such an object exists, otherwise its
-    /// [new id](Self::new_id). `stale` is as in [`ObjectRead`].
+    /// [new id](AnyScenario::new_id). `stale` is as in [`ObjectRead`].
     pub(crate) async fn stored_id(&self, id: String, stale: Duration) -> ObjectResult<String> {
-        let canonical = self.new_id(&id);
+        let canonical = self.scenario.new_id(&id);
         if canonical == id {
             return Ok(id);
         }

@@ -303,7 +303,7 @@ mod tests {
     use crate::{
         service::{Context, JsonValue, Processor},
         store,
-        task::undo::TIMER_ATTEMPTS,
+        task::{intake::SourceRecord, undo::TIMER_ATTEMPTS},
     };
 
     /// Publishes the time at which a timer fires.
@@ -359,6 +359,13 @@ mod tests {
         let timers = [("before", 20), ("bad", 30), ("after", 40), ("past", 5)];
         let mut task = Task::with_timers(Fragile, timers);
         task.advance(10);
+        // Timers alone are no reason for a commit.
+        task.pass(&SourceRecord {
+            offset: 0,
+            timestamp_ms: Some(10),
+            key: None,
+            value: None,
+        });
         let epoch = task.close_epoch().unwrap();
         epoch.apply_to(task.store(), 1).unwrap();
         task.committed();

@@ -108,7 +108,7 @@ fn is_open_once_in_a_process() {
 fn is_open_in_one_process() {
     let dir = tempfile::tempdir().unwrap();
     drop(Store::open(&shared(), dir.path(), "app", 0).unwrap());
-    let this = "runtime::store::tests::another_process_opens_the_store";
+    let this = "store::tests::another_process_opens_the_store";
     let mut other = std::process::Command::new(std::env::current_exe().unwrap())
         .args(["--exact", this, "--ignored", "--nocapture"])
         .env("STORE_OF_THE_TEST", dir.path())
