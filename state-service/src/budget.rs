@@ -140,16 +140,16 @@ impl Reserved {
     /// Changes the size without waiting. Returns `false`, and changes nothing, if the pool has too little free memory.
     pub(crate) fn resize(&mut self, bytes: usize) -> bool {
         let wanted = self.pool.permits(bytes);
-        let held = self
+        let reserved = self
             .permit
             .as_ref()
             .map_or(0, OwnedSemaphorePermit::num_permits);
-        let missing = wanted.saturating_sub(u32::try_from(held).unwrap_or(u32::MAX));
+        let missing = wanted.saturating_sub(u32::try_from(reserved).unwrap_or(u32::MAX));
         let Ok(more) = Arc::clone(&self.pool.free).try_acquire_many_owned(missing) else {
             return false;
         };
         match &mut self.permit {
-            Some(permit) if missing == 0 => drop(permit.split(held - wanted as usize)),
+            Some(permit) if missing == 0 => drop(permit.split(reserved - wanted as usize)),
             Some(permit) => permit.merge(more),
             None => self.permit = Some(more),
         }
@@ -157,23 +157,23 @@ impl Reserved {
     }
 
     /// Keeps the memory for `data` until the server has written it, and returns the rest of the reservation to the pool.
-    pub(crate) fn hold(mut self, data: Bytes) -> Bytes {
+    pub(crate) fn attach_to(mut self, data: Bytes) -> Bytes {
         self.resize(data.len());
         Arc::new(self).share(data)
     }
 
     /// Keeps the memory until the server has written `data` to all clients that share it.
     pub(crate) fn share(self: Arc<Self>, data: Bytes) -> Bytes {
-        struct Held(
+        struct ChargedBytes(
             Bytes,
             #[expect(dead_code, reason = "only dropped")] Arc<Reserved>,
         );
-        impl AsRef<[u8]> for Held {
+        impl AsRef<[u8]> for ChargedBytes {
             fn as_ref(&self) -> &[u8] {
                 &self.0
             }
         }
-        Bytes::from_owner(Held(data, self))
+        Bytes::from_owner(ChargedBytes(data, self))
     }
 }
 
@@ -226,7 +226,7 @@ mod tests {
         let (mut first, mut second) = (pool.empty(), pool.empty());
         assert!(first.resize(4 << 10) && first.resize(8 << 10));
         assert!(!second.resize(3 << 10) && second.resize(2 << 10));
-        let data = first.hold(vec![0; 1 << 10].into());
+        let data = first.attach_to(vec![0; 1 << 10].into());
         assert!(second.resize(9 << 10) && !second.resize(10 << 10));
         drop(second);
         // More than the pool has must wait until the pool is empty.

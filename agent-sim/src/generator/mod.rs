@@ -94,7 +94,7 @@ pub struct Generator {
     slot: u64,
     sent: u64,
     /// Delayed and repeated reports, ordered by the slot in which they are due.
-    held: BTreeMap<(u64, u64), Observation>,
+    delayed: BTreeMap<(u64, u64), Observation>,
 }
 
 #[derive(Debug)]
@@ -128,7 +128,7 @@ impl Generator {
             turn: 0,
             slot: 0,
             sent: 0,
-            held: BTreeMap::new(),
+            delayed: BTreeMap::new(),
             start_ms,
             rng,
             settings,
@@ -148,7 +148,7 @@ impl Generator {
     /// Returns what happens in the next slot. `now_ms` is the time of the slot, in ms since 1970. It must never
     /// decrease.
     pub fn slot(&mut self, now_ms: i64) -> Slot {
-        let held = self.held.len() as u64;
+        let delayed = self.delayed.len() as u64;
         let room = self
             .settings
             .count
@@ -159,31 +159,31 @@ impl Generator {
             .duration
             .is_some_and(|end| t_ms >= millis(end));
         let nobody = self.agents.iter().all(|agent| self.is_silent(agent, t_ms));
-        if over || nobody || held >= room {
-            return match self.held.pop_first() {
+        if over || nobody || delayed >= room {
+            return match self.delayed.pop_first() {
                 Some((_, report)) if room > 0 => self.send(report),
                 _ => Slot::End,
             };
         }
         self.slot += 1;
-        if let Some(entry) = self.held.first_entry()
+        if let Some(entry) = self.delayed.first_entry()
             && entry.key().0 <= self.slot
         {
             let report = entry.remove();
             return self.send(report);
         }
         // In each slot, at most one report is delayed and one repeated, and only if both still fit into `count`.
-        let may_hold = room - held > 3;
+        let may_delay = room - delayed > 3;
         let mut report = self.take_turn(now_ms);
-        if may_hold && report.is_some() && self.rng.random_bool(self.settings.reordered) {
-            self.hold(report.take());
+        if may_delay && report.is_some() && self.rng.random_bool(self.settings.reordered) {
+            self.delay(report.take());
             report = self.take_turn(now_ms);
         }
         let Some(report) = report else {
             return Slot::Silence;
         };
-        if may_hold && self.rng.random_bool(self.settings.repeated) {
-            self.hold(Some(report.clone()));
+        if may_delay && self.rng.random_bool(self.settings.repeated) {
+            self.delay(Some(report.clone()));
         }
         self.send(report)
     }
@@ -193,11 +193,11 @@ impl Generator {
         Slot::Report(report)
     }
 
-    fn hold(&mut self, report: Option<Observation>) {
+    fn delay(&mut self, report: Option<Observation>) {
         let longest = (2 * self.pairs).clamp(2, MAX_DELAY);
         let due = self.slot + self.rng.random_range(1..=longest);
         if let Some(report) = report {
-            self.held.insert((due, self.turn), report);
+            self.delayed.insert((due, self.turn), report);
         }
     }
 

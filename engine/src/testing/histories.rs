@@ -143,9 +143,9 @@ where
             self.driver.crash();
             return;
         }
-        let held = self.latest.get(&agent_id);
-        let held = held.map(|held| (held.observed_at_ms, held.sequence));
-        if held.is_none_or(|held| held < (observed_at_ms, sequence)) {
+        let stored = self.latest.get(&agent_id);
+        let stored = stored.map(|stored| (stored.observed_at_ms, stored.sequence));
+        if stored.is_none_or(|stored| stored < (observed_at_ms, sequence)) {
             let report = report.clone();
             let latest = Latest {
                 report,

@@ -58,7 +58,7 @@ pub struct ProcessorDriver<P: TaskProcessor, Kind = ()> {
     of_records: Vec<String>,
     pub(super) now_ms: i64,
     /// See [`Self::hold_timers`].
-    holds_timers: bool,
+    postpones_timers: bool,
     next_offset: i64,
     position: i64,
     outputs: Vec<CommittedOutput>,
@@ -199,7 +199,7 @@ impl<P: TaskProcessor, Kind> ProcessorDriver<P, Kind> {
             schemas: KnownSchemas(registry),
             of_records: Vec::new(),
             now_ms,
-            holds_timers: false,
+            postpones_timers: false,
             next_offset: 0,
             position: 0,
             outputs: Vec::new(),
@@ -281,8 +281,8 @@ impl<P: TaskProcessor, Kind> ProcessorDriver<P, Kind> {
 
     /// Advances the time to `now_ms`, and fires each timer when it is due.
     pub fn advance_to(&mut self, now_ms: i64) {
-        let is_held = self.holds_timers || self.task.time().clock.awaits_copies();
-        while !is_held && self.task.next_timer_ms() < now_ms {
+        let are_postponed = self.postpones_timers || self.task.time().clock.awaits_copies();
+        while !are_postponed && self.task.next_timer_ms() < now_ms {
             self.now_ms = self.now_ms.max(self.task.next_timer_ms());
             self.fire();
         }
@@ -314,12 +314,12 @@ impl<P: TaskProcessor, Kind> ProcessorDriver<P, Kind> {
     /// While `holds` is true, a due timer fires only before a record that it can affect. In a service, this happens when
     /// more timers are due than a worker fires at once. Each timer still takes effect at its due time.
     pub fn hold_timers(&mut self, holds: bool) {
-        self.holds_timers = holds;
+        self.postpones_timers = holds;
         self.fire();
     }
 
     pub(super) fn fire(&mut self) {
-        while !self.holds_timers && self.task.fire_timers(self.now_ms).expect("timers fire") {}
+        while !self.postpones_timers && self.task.fire_timers(self.now_ms).expect("timers fire") {}
         self.note_outputs();
     }
 

@@ -29,7 +29,7 @@ pub const REQUEST_WINDOW_MS: i64 = 60_000;
 const BUSY_THRESHOLD: NonZeroU32 = NonZeroU32::new(1_000).expect("it is not 0");
 /// A flood of pages lasts until it has paused for this time, in ms. A crowd near a threshold crosses it again and again, and would
 /// otherwise be many incidents. With a whole hour, each short flood would cause the notifier's reminder.
-const HOLD_MS: i64 = 50 * 60_000;
+const PROLONGED_MS: i64 = 50 * 60_000;
 /// What the subject of a mail calls the trouble.
 const FLOOD: &str = "flood of requests";
 const CHECK: &str = "requests";
@@ -143,24 +143,24 @@ impl RequestRule {
     }
 
     /// The shortest time for which a vote lasts, in ms.
-    pub fn hold_ms(&self) -> i64 {
+    pub fn prolonged_ms(&self) -> i64 {
         match self.counted {
             CountedRequests::All => 0,
-            CountedRequests::Pages | CountedRequests::OfBusyClients => HOLD_MS,
+            CountedRequests::Pages | CountedRequests::OfBusyClients => PROLONGED_MS,
         }
     }
 
-    /// With `pages=`, attacks are held like floods, so that both are one incident.
-    pub fn hold_attack(&self, attack: &mut Vote) {
+    /// With `pages=`, attacks are prolonged like floods, so that both are one incident.
+    pub fn prolong_attack(&self, attack: &mut Vote) {
         if self.counted == CountedRequests::Pages {
-            self.hold(attack);
+            self.prolong(attack);
         }
     }
 
     /// Lets an event be valid for the hold time. Without a window, a longer validity would lower the threshold.
-    fn hold(&self, vote: &mut Vote) {
+    fn prolong(&self, vote: &mut Vote) {
         if let Some(event) = vote.event.as_ref().filter(|event| event.has_window) {
-            let longer_ms = self.hold_ms().saturating_sub(event.within_ms).max(0);
+            let longer_ms = self.prolonged_ms().saturating_sub(event.within_ms).max(0);
             vote.valid_until_ms = vote.valid_until_ms.map(|ms| ms.saturating_add(longer_ms));
         }
     }
@@ -196,7 +196,7 @@ impl RequestRule {
             more_fields: vote.more_fields.clone(),
             ..*vote
         };
-        self.hold(&mut request);
+        self.prolong(&mut request);
         Some(request)
     }
 
@@ -205,7 +205,9 @@ impl RequestRule {
         let sample = self.sample(chunk.iter().flatten().flatten());
         for place in chunk.iter_mut().flatten() {
             place.take_if(|vote| vote.event.as_ref().is_some_and(|event| !event.is_attack));
-            place.iter_mut().for_each(|attack| self.hold_attack(attack));
+            place
+                .iter_mut()
+                .for_each(|attack| self.prolong_attack(attack));
         }
         sample
     }

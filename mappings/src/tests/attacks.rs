@@ -473,7 +473,7 @@ fn incidents_of_a_crowd(pages: &str, per_minute: i64, path: &str) -> usize {
 }
 
 #[test]
-fn with_pages_attacks_and_floods_are_held_alike_and_no_request_counts_twice() {
+fn with_pages_attacks_and_floods_are_prolonged_alike_and_no_request_counts_twice() {
     let mut site = Site::new("");
     let query = json!({"agent": "edge", "object": "shop", "pages": "100"});
     let attack = |at| String::from_iter((0..20).map(|client| access_line(at, client, 403)));

@@ -74,8 +74,8 @@ pub(super) struct StatesFeed<'a> {
     stalls: StallTracker,
     timeouts: Timeouts,
     /// A record that waits for the schema registry, or until it is written to the dead letters.
-    held: Option<TopicRecord>,
-    /// Writes the record in `held` to the dead letters, if it is not a state.
+    parked: Option<TopicRecord>,
+    /// Writes the record in `parked` to the dead letters, if it is not a state.
     rejecting: JoinSet<Result<()>>,
     /// The time of the start, or of the last record from a partition whose end was not reached yet.
     read_at: Instant,
@@ -110,25 +110,25 @@ impl<'a> StatesFeed<'a> {
             bookmarks: BTreeMap::new(),
             has_moved: false,
             past,
-            held: None,
+            parked: None,
             rejecting: JoinSet::new(),
             read_at: Instant::now(),
         })
     }
 
-    /// Processes the next records. Returns `true` if notices can be sent now. A record that is held, for example for
+    /// Processes the next records. Returns `true` if notices can be sent now. A record that is parked, for example for
     /// the schema registry, does not delay notices.
     pub(super) fn read(&mut self, policy: &mut NotificationPolicy) -> Result<bool> {
         let mut wait = POLL_TIMEOUT;
         for _ in 0..MAX_BATCH {
-            let held = self.held.take().map(ReadEvent::Record);
-            match held.unwrap_or_else(|| self.states.next(wait)) {
+            let parked = self.parked.take().map(ReadEvent::Record);
+            match parked.unwrap_or_else(|| self.states.next(wait)) {
                 ReadEvent::End(partition) => self.end_past(partition),
                 ReadEvent::Nothing => return Ok(self.is_up_to_date()),
                 ReadEvent::Record(record) => {
                     let is_done = self.process(&record, policy)?;
                     if !is_done {
-                        self.held = Some(record);
+                        self.parked = Some(record);
                         return Ok(self.is_up_to_date());
                     }
                     self.pass(&record);
@@ -158,7 +158,7 @@ impl<'a> StatesFeed<'a> {
 
     /// Does a record block all later ones?
     pub(super) fn is_blocked(&self) -> bool {
-        self.held.is_some()
+        self.parked.is_some()
     }
 
     /// The offsets for the consumer group. They include the commit markers after the last record, which Kafka's tools
@@ -167,7 +167,7 @@ impl<'a> StatesFeed<'a> {
         let mut offsets = self.positions.clone();
         offsets.extend(self.states.positions());
         offsets.extend(
-            self.held
+            self.parked
                 .as_ref()
                 .map(|record| (record.partition, record.offset)),
         );
@@ -353,8 +353,8 @@ impl<'a> StatesFeed<'a> {
     /// Fails if a partition ends before its position.
     pub(super) fn check_ends(&mut self, election: &LeaderElection) -> Result<()> {
         let error = self.states.take_error().map(|error| format!(": {error}"));
-        // `is_up_to_date` covers the start. While a record is held, no partition is read.
-        if !self.states.has_caught_up() || self.held.is_some() {
+        // `is_up_to_date` covers the start. While a record is parked, no partition is read.
+        if !self.states.has_caught_up() || self.parked.is_some() {
             return Ok(());
         }
         let health = &self.parts.shared.health;

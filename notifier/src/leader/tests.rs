@@ -285,7 +285,7 @@ async fn an_accepted_mail_is_not_repeated_after_a_failed_transaction() {
     let fixture = Fixture::begin().await;
     fixture.has_worked(Vec::new()).await;
     let server = &fixture.mail_server;
-    server.hold();
+    server.stall();
     fixture.publish(0, "UNDER_ATTACK", 0).await;
     let stop = fixture.start();
     server.has_mails(1).await;

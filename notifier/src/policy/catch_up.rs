@@ -1,7 +1,7 @@
-//! Holds notices back while the state service catches up with a backlog.
+//! Defers notices while the state service catches up with a backlog.
 //!
 //! The service then publishes past states, and each may be outdated by the next one a moment later. So an object with a
-//! late state is on hold: its states are tracked as usual, but no recipient is notified. When the catch-up ends, all
+//! late state is deferred: its states are tracked as usual, but no recipient is notified. When the catch-up ends, all
 //! objects are released together, which makes one notice.
 //!
 //! If the reports topic has the timestamps of its producers, or if copied reports are overtaken, the service dates each state by
@@ -25,28 +25,28 @@ const LAG_PER_QUIET: i64 = 30;
 const MAX_QUIET_MS: i64 = 30_000;
 /// After the service says that it has caught up, its last states get this time to arrive.
 const IN_TRANSIT_MS: i64 = 2_000;
-/// No object is on hold for longer, because an overloaded service may never catch up.
-const MAX_HOLD_MS: i64 = 10 * 60_000;
+/// No object is deferred for longer, because an overloaded service may never catch up.
+const MAX_DEFERRAL_MS: i64 = 10 * 60_000;
 
-/// Why an object is on hold.
+/// Why an object is deferred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CatchUpHold {
+pub(crate) struct CatchUpDeferral {
     /// When its first late state was read, in ms since 1970.
     pub since_ms: i64,
     /// How long after its own time that state was published.
     lag_ms: i64,
 }
 
-impl CatchUpHold {
+impl CatchUpDeferral {
     /// How long a catch-up with this lag may go on without another late state.
     fn quiet_ms(self) -> i64 {
         (MIN_QUIET_MS + self.lag_ms / LAG_PER_QUIET).min(MAX_QUIET_MS)
     }
 
-    /// Must the object be released although the catch-up goes on? A hold at most doubles the delay of an open alarm.
+    /// Must the deferral end although the catch-up continues? It at most doubles the delay of an open alarm.
     fn is_expired(self, has_ended: bool, now_ms: i64) -> bool {
-        let held_ms = now_ms.saturating_sub(self.since_ms);
-        held_ms >= MAX_HOLD_MS || !has_ended && held_ms >= self.lag_ms
+        let deferred_ms = now_ms.saturating_sub(self.since_ms);
+        deferred_ms >= MAX_DEFERRAL_MS || !has_ended && deferred_ms >= self.lag_ms
     }
 }
 
@@ -113,26 +113,30 @@ impl NotificationPolicy {
     ) {
         let lag_ms = published_ms.saturating_sub(since_ms);
         // After its own outage, the notifier can read the states of a catch-up that has ended long ago.
-        let is_late = lag_ms >= MIN_LAG_MS && now_ms.saturating_sub(published_ms) < MAX_HOLD_MS;
-        let hold = is_late.then_some(CatchUpHold {
+        let is_late = lag_ms >= MIN_LAG_MS && now_ms.saturating_sub(published_ms) < MAX_DEFERRAL_MS;
+        let deferral = is_late.then_some(CatchUpDeferral {
             since_ms: now_ms,
             lag_ms,
         });
         // A catch-up can stall, so a service that reports its lag must say that it has ended.
         let least_ms = if self.service_reports_lag {
-            MAX_HOLD_MS
+            MAX_DEFERRAL_MS
         } else {
             0
         };
-        let end_ms = hold.map(|hold| now_ms + hold.quiet_ms().max(least_ms));
+        let end_ms = deferral.map(|deferral| now_ms + deferral.quiet_ms().max(least_ms));
         self.catch_up_end_ms = self.catch_up_end_ms.max(end_ms);
         let Some(object) = self.objects.get_mut(object_id) else {
             return;
         };
         let is_present_alarm = !is_late && object.tracked.level() == Level::Alarm;
-        let hold = object.tracked.hold.or(hold).filter(|_| !is_present_alarm);
-        if hold != object.tracked.hold {
-            object.tracked.hold = hold;
+        let deferral = object
+            .tracked
+            .deferral
+            .or(deferral)
+            .filter(|_| !is_present_alarm);
+        if deferral != object.tracked.deferral {
+            object.tracked.deferral = deferral;
             object.compare(&self.routes, self.timing);
             self.changed_objects.insert(object_id.to_owned());
         }
@@ -142,22 +146,22 @@ impl NotificationPolicy {
     pub(super) fn service_is_behind_by(&mut self, lag_ms: i64, now_ms: i64) {
         self.service_reports_lag = true;
         self.catch_up_end_ms = self.catch_up_end_ms.map(|end_ms| match lag_ms {
-            MIN_LAG_MS.. => now_ms + MAX_HOLD_MS,
+            MIN_LAG_MS.. => now_ms + MAX_DEFERRAL_MS,
             _ => end_ms.min(now_ms + IN_TRANSIT_MS),
         });
     }
 
     /// Begins the quiet time again, after a start of the notifier or after its clock was set back.
     pub(super) fn resume_catch_up(&mut self, now_ms: i64) {
-        let holds = self
+        let deferrals = self
             .objects
             .awake()
-            .filter_map(|object| object.tracked.hold);
-        self.catch_up_end_ms = holds.map(|hold| now_ms + hold.quiet_ms()).max();
+            .filter_map(|object| object.tracked.deferral);
+        self.catch_up_end_ms = deferrals.map(|deferral| now_ms + deferral.quiet_ms()).max();
     }
 
-    /// Ends the holds that have expired, or all of them if the catch-up has ended.
-    pub(super) fn release_holds(&mut self, now_ms: i64) {
+    /// Ends the deferrals that have expired, or all of them if the catch-up has ended.
+    pub(super) fn end_deferrals(&mut self, now_ms: i64) {
         let Some(end_ms) = self.catch_up_end_ms else {
             return;
         };
@@ -166,8 +170,8 @@ impl NotificationPolicy {
             let has_ended = object.tracked.ended_ms().is_some();
             if object
                 .tracked
-                .hold
-                .take_if(|hold| has_caught_up || hold.is_expired(has_ended, now_ms))
+                .deferral
+                .take_if(|deferral| has_caught_up || deferral.is_expired(has_ended, now_ms))
                 .is_some()
             {
                 object.compare(&self.routes, self.timing);

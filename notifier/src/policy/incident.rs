@@ -12,7 +12,7 @@ use common::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Timing, catch_up::CatchUpHold, subject::Subject};
+use super::{Timing, catch_up::CatchUpDeferral, subject::Subject};
 use crate::routing::{Level, RouteTarget, routes::Routes};
 
 /// Maximum number of votes of a state that are kept. Messages show no more.
@@ -53,9 +53,9 @@ pub(crate) struct TrackedIncident {
     #[serde(skip)]
     pub is_unconfirmed: bool,
     /// Set while the latest state may be a stage of a replay.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub hold: Option<CatchUpHold>,
-    /// Has the object been on hold, without an alarm after that?
+    #[serde(default, rename = "hold", skip_serializing_if = "Option::is_none")]
+    pub deferral: Option<CatchUpDeferral>,
+    /// Has the object been deferred, without an alarm after that?
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_replayed: bool,
     /// The expiry of the last silence that the notifier has ended by its own clock.
@@ -92,7 +92,7 @@ impl TrackedIncident {
             evidence: None,
             subject: Subject::Object,
             is_unconfirmed: false,
-            hold: None,
+            deferral: None,
             is_replayed: false,
             expired_silence_ms: None,
             has_expired: false,
@@ -179,7 +179,7 @@ impl TrackedIncident {
     /// Removes a silence whose time has passed, unless the state may be a stage of a replay. Returns `true` if it did.
     pub(super) fn end_expired_silence(&mut self, now_ms: i64) -> bool {
         let is_expired =
-            self.hold.is_none() && self.silence_end_ms().is_some_and(|ms| ms <= now_ms);
+            self.deferral.is_none() && self.silence_end_ms().is_some_and(|ms| ms <= now_ms);
         let Some(silence) = self.state.silence.take_if(|_| is_expired) else {
             return false;
         };

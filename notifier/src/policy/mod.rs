@@ -5,7 +5,7 @@
 //! | module | question |
 //! |---|---|
 //! | [`agents`] | Which expected agent is silent or disagrees? |
-//! | [`catch_up`] | Which objects are on hold, because the state service replays a backlog? |
+//! | [`catch_up`] | Which objects are deferred, because the state service replays a backlog? |
 //! | [`reconcile`] | Where does the journal differ from the present alarms, and which state is right? |
 //! | [`subject`] | Is an incident about an object, an agent, an outage or a warning? |
 //! | [`objects`] | Which objects need attention soon? |
@@ -198,7 +198,7 @@ impl TrackedObject {
     fn compare(&mut self, routes: &Routes, timing: Timing) {
         let tracked = &mut self.tracked;
         tracked.is_replayed =
-            tracked.hold.is_some() || tracked.is_replayed && tracked.level() != Level::Alarm;
+            tracked.deferral.is_some() || tracked.is_replayed && tracked.level() != Level::Alarm;
         tracked.match_fields(routes);
         let tracked = &self.tracked;
         let mut told: HashMap<Address, NotificationLogEntry> = self.told.drain(..).collect();
@@ -385,14 +385,14 @@ impl NotificationPolicy {
             return self.insert(subject, state, Vec::new(), now_ms);
         };
         self.changed_objects.insert(state.object_id.clone());
-        // A notice that would have been due without the hold is owed, so that the summary has its incident.
+        // A notice that would have been due without the deferral is owed, so that the summary has its incident.
         object.set_unconfirmed(false, &self.routes, self.timing);
-        let hold = object.tracked.hold.take();
-        if hold.is_some() {
+        let deferral = object.tracked.deferral.take();
+        if deferral.is_some() {
             object.compare(&self.routes, self.timing);
         }
         object.update(state, &self.routes, &self.timing, now_ms);
-        object.tracked.hold = hold;
+        object.tracked.deferral = deferral;
         object.tracked.subject = subject;
         object.compare(&self.routes, self.timing);
     }
@@ -505,7 +505,7 @@ impl NotificationPolicy {
         if self.objects.is_rest_over(now_ms) {
             self.objects.wake_all();
         }
-        self.release_holds(now_ms);
+        self.end_deferrals(now_ms);
         self.release_unconfirmed(now_ms);
         self.end_expired_silences(now_ms);
         self.forget_ended(now_ms);
@@ -636,7 +636,7 @@ impl NotificationPolicy {
     fn forget_ended(&mut self, now_ms: i64) {
         let ended = self.objects.awake_mut().extract_if(|_, object| {
             object.is_settled()
-                && object.tracked.hold.is_none()
+                && object.tracked.deferral.is_none()
                 && !object.tracked.is_open(&self.timing, now_ms)
                 && object
                     .told
@@ -654,7 +654,12 @@ impl NotificationPolicy {
         for TrackedObject { tracked, told } in objects.map(AsMut::as_mut) {
             times.extend([&mut tracked.started_ms, &mut tracked.changed_ms]);
             times.push(&mut tracked.unattended_ms);
-            times.extend(tracked.hold.as_mut().map(|hold| &mut hold.since_ms));
+            times.extend(
+                tracked
+                    .deferral
+                    .as_mut()
+                    .map(|deferral| &mut deferral.since_ms),
+            );
             for (_, known) in told {
                 times.extend([&mut known.sent_ms, &mut known.retry_ms]);
             }

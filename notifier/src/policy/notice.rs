@@ -337,7 +337,7 @@ impl Notice {
                 .map(|pending| pending.reason);
             let is_silenced = tracked.state.silence.is_some();
             let is_wanted = reason.is_some() || known.is_open && gets_all && !is_silenced;
-            if is_wanted && tracked.hold.is_none() && !tracked.is_unconfirmed {
+            if is_wanted && tracked.deferral.is_none() && !tracked.is_unconfirmed {
                 let rate = tracked.evidence.as_ref().and_then(|e| e.peak_rate);
                 // Open incidents of objects come before warnings.
                 let is_urgent = !tracked.subject.is_warning() && tracked.level() != Level::Normal;

@@ -152,7 +152,7 @@ impl TrackedObject {
         timing: Timing,
     ) -> Option<i64> {
         let tracked = &self.tracked;
-        if !tracked.subject.is_object() || tracked.hold.is_some() || tracked.is_unconfirmed {
+        if !tracked.subject.is_object() || tracked.deferral.is_some() || tracked.is_unconfirmed {
             return None;
         }
         let mut wake_ms = tracked.silence_end_ms().unwrap_or(i64::MAX);

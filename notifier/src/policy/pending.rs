@@ -246,7 +246,7 @@ impl<'a> RecipientCase<'a> {
             (reason, None) if tracked.state.silence.is_some() => (reason?.0, Err(Delay::Silenced)),
             (reason, None) => reason?,
         };
-        let due = match tracked.hold {
+        let due = match tracked.deferral {
             Some(_) => Err(Delay::CatchingUp),
             None if tracked.is_unconfirmed => Err(Delay::Unconfirmed),
             None => due,

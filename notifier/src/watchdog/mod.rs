@@ -213,7 +213,7 @@ impl Watchdog {
             return;
         };
         let mut warnings = policy.open_warnings();
-        warnings.extend(self.warnings.held_warnings());
+        warnings.extend(self.warnings.deferred_warnings());
         let outages = policy.unfinished_outages();
         let new = OutageCheckpoint {
             stopped_since: self.warnings.stopped_since(),

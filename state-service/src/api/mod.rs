@@ -117,7 +117,7 @@ async fn answer<A: Send + Sync + 'static>(
     };
     let response = common::process::panics::catch_async(std::pin::pin!(response)).await;
     let response =
-        reservation::hold_answer(&context.budget, response.unwrap_or_else(panicked)).await;
+        reservation::charge_answer(&context.budget, response.unwrap_or_else(panicked)).await;
     count_request(method, response.status());
     Ok(response)
 }

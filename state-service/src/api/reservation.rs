@@ -103,7 +103,7 @@ pub(super) struct AlreadyReserved;
 
 /// Reserves memory for an answer until its client has read it. If none is free, the answer becomes 503. But a write has
 /// already been executed, so its answer keeps the memory of its handler instead.
-pub(super) async fn hold_answer(budget: &HttpBudget, response: Response) -> Response {
+pub(super) async fn charge_answer(budget: &HttpBudget, response: Response) -> Response {
     let (mut head, body) = response.into_parts();
     let of_handler = head.extensions.remove::<Arc<Reserved>>();
     let size = body.size_hint().exact();
@@ -118,7 +118,7 @@ pub(super) async fn hold_answer(budget: &HttpBudget, response: Response) -> Resp
         return overloaded().into_response();
     };
     match axum::body::to_bytes(body, size).await {
-        Ok(body) => Response::from_parts(head, Body::from(memory.hold(body))),
+        Ok(body) => Response::from_parts(head, Body::from(memory.attach_to(body))),
         Err(error) => Problem::internal(&error).into_response(),
     }
 }

@@ -74,7 +74,7 @@ struct TopicFacts {
     /// When `delay` was last set.
     sampled_ms: i64,
     /// When `delay` was last an open transaction.
-    held_ms: i64,
+    blocked_ms: i64,
 }
 
 impl SourceHealth {
@@ -106,7 +106,7 @@ impl SourceHealth {
     pub(crate) fn set_delay(&self, topic: usize, delay: SourceDelay, now_ms: i64) -> SourceDelay {
         let facts = &mut self.facts.lock().topics[topic];
         if matches!(delay, SourceDelay::OpenTransaction(_)) {
-            facts.held_ms = now_ms;
+            facts.blocked_ms = now_ms;
         }
         facts.sampled_ms = now_ms;
         std::mem::replace(&mut facts.delay, delay)
@@ -141,7 +141,7 @@ impl SourceHealth {
         let stalled = facts.stalled(now_ms);
         let cause = stalled.first()?.cause(others, now_ms);
         let why = format!("topic {} is behind: {cause}", names(stalled.into_iter()));
-        let is_tolerated = facts.is_held(now_ms)
+        let is_tolerated = facts.is_blocked(now_ms)
             && Duration::from_millis(behind_ms.unsigned_abs()) < open_transaction_limit;
         let kind = match is_tolerated {
             true => SourceProblemKind::Tolerated,
@@ -158,7 +158,7 @@ impl SourceHealth {
         let facts = self.facts.lock();
         let unknown = facts.topics.iter();
         let topics = names(unknown.filter(|one| one.copied_until_ms.is_none()));
-        let may_be_behind = !topics.is_empty() && !facts.is_held(now_ms);
+        let may_be_behind = !topics.is_empty() && !facts.is_blocked(now_ms);
         may_be_behind
             .then(|| format!("topic {topics} is not copied up to this instance's start yet"))
     }
@@ -174,10 +174,10 @@ impl SourceFacts {
     }
 
     /// Do records wait only for an open transaction, or in the backlog that one has just left?
-    fn is_held(&self, now_ms: i64) -> bool {
+    fn is_blocked(&self, now_ms: i64) -> bool {
         self.topics
             .iter()
-            .any(|one| now_ms - one.held_ms < SETTLED_MS)
+            .any(|one| now_ms - one.blocked_ms < SETTLED_MS)
             && !self.topics.iter().any(TopicFacts::is_unknown)
     }
 
@@ -262,7 +262,7 @@ mod tests {
     #[test]
     fn a_topic_that_is_behind_is_named_with_the_cause() {
         use SourceDelay::{Backlog, OpenTransaction, Unknown};
-        let held = OpenTransaction(vec![3]);
+        let blocked = OpenTransaction(vec![3]);
         // The second of the last sample, and the present one.
         for (delay, sampled, now, kind, cause) in [
             (Backlog, 10, 10, "none", ""),
@@ -270,13 +270,13 @@ mod tests {
             (Backlog, 2, 11, "Behind", "respond slowly"),
             (Unknown("no leader".into()), 11, 11, "Behind", "no leader"),
             (
-                held.clone(),
+                blocked.clone(),
                 11,
                 11,
                 "Tolerated",
                 "transaction on partition 3",
             ),
-            (held, 120, 120, "Behind", "transaction on partition 3"),
+            (blocked, 120, 120, "Behind", "transaction on partition 3"),
         ] {
             let health = started();
             health.set_delay(0, delay, START_MS + sampled * 1_000);
@@ -290,13 +290,13 @@ mod tests {
     #[test]
     fn of_several_topics_the_one_that_holds_up_the_others_is_named() {
         use SourceDelay::{Backlog, OpenTransaction, Unknown};
-        let held = OpenTransaction(vec![3]);
+        let blocked = OpenTransaction(vec![3]);
         let gone = Unknown("no leader".into());
         // Topic `a` is idle, and so is not behind.
         for (delays, expected) in [
             ([Backlog, Backlog, Backlog], "Behind: topic b, c is behind"),
-            ([Backlog, Backlog, held.clone()], "Tolerated: topic c is"),
-            ([Backlog, held, gone], "Behind: topic c is"),
+            ([Backlog, Backlog, blocked.clone()], "Tolerated: topic c is"),
+            ([Backlog, blocked, gone], "Behind: topic c is"),
         ] {
             let health = started_with(&["a", "b", "c"]);
             health.set_copied_until(0, START_MS + 11_000);
@@ -327,9 +327,9 @@ mod tests {
         health.set_copied_until(0, START_MS);
         assert!(is_ready(&health));
 
-        let held = started();
-        held.set_delay(0, SourceDelay::OpenTransaction(vec![0]), START_MS);
-        assert!(is_ready(&held));
+        let blocked = started();
+        blocked.set_delay(0, SourceDelay::OpenTransaction(vec![0]), START_MS);
+        assert!(is_ready(&blocked));
     }
 
     #[test]

@@ -16,9 +16,9 @@ const MAX_IN_FLIGHT: usize = 5;
 /// With fewer records in flight, the next ones do not wait: their delay would save little.
 const MIN_ROUND: usize = 4;
 /// How long a round waits for the previous one. A distant or failed broker must not delay all records.
-const ROUND_HOLD: Duration = Duration::from_millis(5);
+const ROUND_DELAY: Duration = Duration::from_millis(5);
 /// How long records wait for a busy partition at most, because their time limit begins only in librdkafka.
-const MAX_HOLD: Duration = Duration::from_millis(500);
+const MAX_DELAY: Duration = Duration::from_millis(500);
 /// How long the producer holds a batch with [`Pace::Lingering`].
 pub(super) const LINGER: Duration = Duration::from_millis(1);
 
@@ -96,7 +96,7 @@ impl<R, T> Lane<R, T> {
         } else if self.is_lingering(now) {
             Some(now)
         } else if self.in_flight >= MAX_IN_FLIGHT {
-            Some(round.max(self.begun_at + MAX_HOLD))
+            Some(round.max(self.begun_at + MAX_DELAY))
         } else {
             Some(round)
         }
@@ -152,7 +152,7 @@ fn next_round<R, T>(lanes: &Lanes<R, T>, now: Instant) -> Instant {
     let in_flight: usize = lanes.values().map(|lane| lane.in_flight).sum();
     let busy = lanes.values().filter(|lane| lane.in_flight > 0);
     match busy.map(|lane| lane.begun_at).max() {
-        Some(last_round) if in_flight >= MIN_ROUND => last_round + ROUND_HOLD,
+        Some(last_round) if in_flight >= MIN_ROUND => last_round + ROUND_DELAY,
         _ => now,
     }
 }
@@ -277,10 +277,10 @@ mod tests {
     fn records_miss_a_round_only_if_librdkafka_would_not_send_them() {
         let mut lane = Lane::new();
         let now = lane.begun_at;
-        let round = now + ROUND_HOLD;
+        let round = now + ROUND_DELAY;
         assert_eq!(lane.due(now, round), None);
         add(&mut lane, 1);
-        for (in_flight, due) in [(0, round), (4, round), (5, now + MAX_HOLD)] {
+        for (in_flight, due) in [(0, round), (4, round), (5, now + MAX_DELAY)] {
             lane.in_flight = in_flight;
             assert_eq!(lane.due(now, round), Some(due));
         }
@@ -290,7 +290,7 @@ mod tests {
     fn records_join_a_lingering_batch_and_do_not_prolong_it() {
         let mut lane = Lane::new();
         let begun = lane.begun_at;
-        let round = begun + ROUND_HOLD;
+        let round = begun + ROUND_DELAY;
         add(&mut lane, 6);
         lane.take(begun);
 
@@ -301,6 +301,6 @@ mod tests {
         assert_eq!((lane.in_flight, lane.pace), (7, Lingering));
 
         add(&mut lane, 1);
-        assert_eq!(lane.due(begun + LINGER, round), Some(begun + MAX_HOLD));
+        assert_eq!(lane.due(begun + LINGER, round), Some(begun + MAX_DELAY));
     }
 }

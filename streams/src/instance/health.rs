@@ -173,10 +173,10 @@ impl InstanceHealth {
             .filter(|(_, role)| matches!(role, PartitionRole::Owner(_)))
             .map(|(partition, _)| partition)
             .collect();
-        let held = local.held();
+        let partitions = local.partitions();
         let running = |partition: &&u32| {
-            let held = held.get(partition);
-            held.is_some_and(|held| held.phase == PartitionPhase::Running)
+            let here = partitions.get(partition);
+            here.is_some_and(|here| here.phase == PartitionPhase::Running)
         };
         let missing = mine.len() - mine.iter().filter(running).count();
         (missing > 0).then(|| format!("{missing} of {} tasks are not running yet", mine.len()))

@@ -41,13 +41,13 @@ pub struct BatchProducer {
     topics: Vec<TopicHandle>,
     client: kafka::Producer,
     /// Records that librdkafka may still read. Declared after `client`, so that they are dropped after it.
-    held: Vec<Arc<dyn Any + Send + Sync>>,
+    pinned: Vec<Arc<dyn Any + Send + Sync>>,
     batch: Vec<rdsys::rd_kafka_message_t>,
     delivered: Delivered,
 }
 
 // SAFETY: the raw pointers belong to librdkafka objects, which may be used from any thread. Pointers in
-// `batch` are only used during the call that filled it, or point to records in `held`.
+// `batch` are only used during the call that filled it, or point to records in `pinned`.
 unsafe impl Send for BatchProducer {}
 
 /// Identifies one of the topics of a [`BatchProducer`].
@@ -97,7 +97,7 @@ impl BatchProducer {
             events: EventQueue::of(client.client()),
             topics: Vec::with_capacity(N),
             client,
-            held: Vec::new(),
+            pinned: Vec::new(),
             batch: Vec::with_capacity(BATCH),
             delivered: Delivered::default(),
         };
@@ -169,7 +169,7 @@ impl BatchProducer {
     ///
     /// # Errors
     /// If librdkafka rejects a record, or `keep_waiting` returns `false`. Other records may already be in the queue.
-    pub fn produce_held<R: PinnedRecords>(
+    pub fn produce_pinned<R: PinnedRecords>(
         &mut self,
         topic: TopicIndex,
         partition: Option<i32>,
@@ -177,9 +177,9 @@ impl BatchProducer {
         indexes: Range<usize>,
         keep_waiting: impl FnMut() -> bool,
     ) -> KafkaResult<()> {
-        self.held.push(Arc::<R>::clone(records));
+        self.pinned.push(Arc::<R>::clone(records));
         let to = (topic, partition.unwrap_or(BY_KEY));
-        // SAFETY: records do not change while an `Arc` exists, and `held` keeps one until nothing is in flight.
+        // SAFETY: records do not change while an `Arc` exists, and `pinned` keeps one until nothing is in flight.
         unsafe { self.enqueue(to, 0, records.messages(indexes), keep_waiting) }
     }
 
@@ -263,7 +263,7 @@ impl BatchProducer {
                 if !keep_waiting() {
                     return Err(KafkaError::Canceled);
                 }
-                // Do not call `serve`: it releases all held records when nothing is in flight, but some of them may not
+                // Do not call `serve`: it releases all pinned records when nothing is in flight, but some of them may not
                 // be in the queue yet.
                 self.serve_events(Duration::from_millis(100));
             }
@@ -310,7 +310,7 @@ impl BatchProducer {
     pub fn serve(&mut self, timeout: Duration) {
         self.serve_events(timeout);
         if self.in_flight() == 0 {
-            self.held.clear();
+            self.pinned.clear();
         }
     }
 

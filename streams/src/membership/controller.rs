@@ -309,9 +309,9 @@ impl Controller {
             return BTreeSet::new();
         };
         let mut ids = BTreeSet::from([self.settings.leader_id.clone()]);
-        for (partition, held) in self.local.held() {
+        for (partition, here) in self.local.partitions() {
             if matches!(
-                held.phase,
+                here.phase,
                 PartitionPhase::Following | PartitionPhase::Waiting
             ) {
                 let writers = plan.tasks[*partition as usize].writers.iter();

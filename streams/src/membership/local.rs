@@ -55,7 +55,7 @@ pub enum PartitionAction {
 #[derive(Debug)]
 pub struct LocalPartitions {
     workers: u32,
-    held: BTreeMap<u32, LocalPartition>,
+    partitions: BTreeMap<u32, LocalPartition>,
     /// Workers that accept orders.
     ready: BTreeSet<u32>,
     /// Fenced transactional ids, with the number of the plan that was current when fencing began.
@@ -69,7 +69,7 @@ impl LocalPartitions {
     pub fn new(workers: u32) -> Self {
         Self {
             workers,
-            held: BTreeMap::new(),
+            partitions: BTreeMap::new(),
             ready: BTreeSet::new(),
             fenced: BTreeMap::new(),
             fencing: BTreeSet::new(),
@@ -78,8 +78,8 @@ impl LocalPartitions {
 
     /// The partitions of which this instance has a store or a task.
     #[must_use]
-    pub fn held(&self) -> &BTreeMap<u32, LocalPartition> {
-        &self.held
+    pub fn partitions(&self) -> &BTreeMap<u32, LocalPartition> {
+        &self.partitions
     }
 
     /// Do all workers accept orders?
@@ -99,13 +99,13 @@ impl LocalPartitions {
     pub fn reconcile(&mut self, cluster: &Cluster) -> Vec<PartitionAction> {
         let roles = cluster.roles();
         let mut actions = Vec::new();
-        for (partition, held) in &mut self.held {
-            change(*partition, held, roles.get(partition), &mut actions);
+        for (partition, here) in &mut self.partitions {
+            change(*partition, here, roles.get(partition), &mut actions);
         }
         for (partition, role) in roles {
-            self.held.entry(partition).or_insert_with(|| {
+            self.partitions.entry(partition).or_insert_with(|| {
                 actions.push(PartitionAction::Follow(partition));
-                held_as(role)
+                new_partition(role)
             });
         }
         actions
@@ -116,14 +116,14 @@ impl LocalPartitions {
     #[must_use]
     pub fn begin(&mut self, cluster: &Cluster) -> Vec<PartitionAction> {
         let mut actions = Vec::new();
-        for (partition, held) in &mut self.held {
+        for (partition, here) in &mut self.partitions {
             let is_ready = self.ready.contains(&worker_of(*partition, self.workers));
-            if held.phase != PartitionPhase::Waiting || !is_ready {
+            if here.phase != PartitionPhase::Waiting || !is_ready {
                 continue;
             }
             match cluster.start(*partition, &self.fenced) {
                 StartCondition::Now => {
-                    held.phase = PartitionPhase::Restoring;
+                    here.phase = PartitionPhase::Restoring;
                     actions.push(PartitionAction::Restore(*partition));
                 }
                 StartCondition::Wait => {}
@@ -143,9 +143,9 @@ impl LocalPartitions {
     /// cancelled in the meantime.
     #[must_use]
     pub fn on_restored(&mut self, partition: u32) -> bool {
-        match self.held.get_mut(&partition) {
-            Some(held) if held.phase == PartitionPhase::Restoring => {
-                held.phase = PartitionPhase::Opening;
+        match self.partitions.get_mut(&partition) {
+            Some(here) if here.phase == PartitionPhase::Restoring => {
+                here.phase = PartitionPhase::Opening;
                 true
             }
             _ => false,
@@ -154,21 +154,21 @@ impl LocalPartitions {
 
     /// Call this when the restorer has stopped working on a partition.
     pub fn on_cancelled(&mut self, partition: u32) {
-        self.held.remove(&partition);
+        self.partitions.remove(&partition);
     }
 
     /// Call this when a task is running.
     pub fn on_running(&mut self, partition: u32) {
-        if let Some(held) = self.held.get_mut(&partition)
-            && held.phase == PartitionPhase::Opening
+        if let Some(here) = self.partitions.get_mut(&partition)
+            && here.phase == PartitionPhase::Opening
         {
-            held.phase = PartitionPhase::Running;
+            here.phase = PartitionPhase::Running;
         }
     }
 
     /// Call this when a task is closed.
     pub fn on_closed(&mut self, partition: u32) {
-        self.held.remove(&partition);
+        self.partitions.remove(&partition);
     }
 
     /// Call this when a transactional id is fenced. `plan` is the number in [`PartitionAction::Fence`].
@@ -193,15 +193,15 @@ impl LocalPartitions {
         self.ready.remove(&worker);
         let workers = self.workers;
         let mut actions = Vec::new();
-        self.held.retain(|partition, held| {
+        self.partitions.retain(|partition, here| {
             if worker_of(*partition, workers) != worker {
                 return true;
             }
-            if held.phase == PartitionPhase::Restoring {
-                held.phase = PartitionPhase::Cancelling;
+            if here.phase == PartitionPhase::Restoring {
+                here.phase = PartitionPhase::Cancelling;
                 actions.push(PartitionAction::Cancel(*partition));
             }
-            !held.writes()
+            !here.writes()
         });
         actions
     }
@@ -224,8 +224,8 @@ impl LocalPartitions {
     /// The partitions that a worker can still write to, although a plan has taken them away.
     fn lost(&self, cluster: &Cluster) -> impl Iterator<Item = u32> {
         let roles = cluster.roles();
-        let lost = self.held.iter().filter(move |(partition, held)| {
-            held.writes() && roles.get(partition) != Some(&PartitionRole::Owner(held.since))
+        let lost = self.partitions.iter().filter(move |(partition, here)| {
+            here.writes() && roles.get(partition) != Some(&PartitionRole::Owner(here.since))
         });
         lost.map(|(partition, _)| *partition)
     }
@@ -233,11 +233,11 @@ impl LocalPartitions {
     /// The partitions that this instance owns, as announced in its row.
     #[must_use]
     pub fn tasks(&self) -> BTreeMap<u32, TaskRow> {
-        let owned = self.held.iter().filter(|(_, held)| held.since > 0);
+        let owned = self.partitions.iter().filter(|(_, here)| here.since > 0);
         owned
-            .map(|(partition, held)| {
-                let running = held.phase == PartitionPhase::Running;
-                let since = held.since;
+            .map(|(partition, here)| {
+                let running = here.phase == PartitionPhase::Running;
+                let since = here.since;
                 (*partition, TaskRow { since, running })
             })
             .collect()
@@ -255,7 +255,7 @@ impl LocalPartition {
     }
 }
 
-fn held_as(role: PartitionRole) -> LocalPartition {
+fn new_partition(role: PartitionRole) -> LocalPartition {
     match role {
         PartitionRole::Owner(since) => LocalPartition {
             since,
@@ -271,26 +271,26 @@ fn held_as(role: PartitionRole) -> LocalPartition {
 /// Moves one partition one step towards its role in the plan. The next step follows when this one is reported as done.
 fn change(
     partition: u32,
-    held: &mut LocalPartition,
+    here: &mut LocalPartition,
     role: Option<&PartitionRole>,
     actions: &mut Vec<PartitionAction>,
 ) {
-    let fits = role == Some(&PartitionRole::Owner(held.since));
-    match held.phase {
+    let fits = role == Some(&PartitionRole::Owner(here.since));
+    match here.phase {
         PartitionPhase::Following | PartitionPhase::Waiting => match role {
-            Some(role) if *held != held_as(*role) => *held = held_as(*role),
+            Some(role) if *here != new_partition(*role) => *here = new_partition(*role),
             Some(_) => {}
             None => {
-                held.phase = PartitionPhase::Cancelling;
+                here.phase = PartitionPhase::Cancelling;
                 actions.push(PartitionAction::Cancel(partition));
             }
         },
         PartitionPhase::Restoring if !fits => {
-            held.phase = PartitionPhase::Cancelling;
+            here.phase = PartitionPhase::Cancelling;
             actions.push(PartitionAction::Cancel(partition));
         }
         PartitionPhase::Opening | PartitionPhase::Running if !fits => {
-            held.phase = PartitionPhase::Closing;
+            here.phase = PartitionPhase::Closing;
             actions.push(PartitionAction::Close(partition));
         }
         _ => {}

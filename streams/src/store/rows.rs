@@ -278,35 +278,35 @@ mod tests {
                 let rows = rows.iter().zip(0..);
                 rows.map(|((key, len), number)| (vec![*key], len.map(|len| vec![number; len]))).collect()
             };
-            let mut held = Rows::default();
-            held.extend(all(&before));
-            let mut held = held.emptied();
-            prop_assert_eq!((held.len(), held.bytes()), (0, 0));
+            let mut buffer = Rows::default();
+            buffer.extend(all(&before));
+            let mut buffer = buffer.emptied();
+            prop_assert_eq!((buffer.len(), buffer.bytes()), (0, 0));
             let mut rows = all(&rows);
-            held.extend(rows.clone());
-            held.trim();
+            buffer.extend(rows.clone());
+            buffer.trim();
             let bytes = |rows: &[Row]| -> usize {
                 rows.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Vec::len)).sum()
             };
-            prop_assert_eq!(held.bytes(), bytes(&rows));
+            prop_assert_eq!(buffer.bytes(), bytes(&rows));
             // At least half of the memory is used, although the list had other rows before.
-            let used = held.bytes() + held.len() * ROW_BYTES;
-            prop_assert!((used..=2 * used + 64).contains(&held.memory()), "{} of {}", used, held.memory());
+            let used = buffer.bytes() + buffer.len() * ROW_BYTES;
+            prop_assert!((used..=2 * used + 64).contains(&buffer.memory()), "{} of {}", used, buffer.memory());
             for from in [0, rows.len() / 2, rows.len()] {
-                let until = held.up_to(from, CHUNK);
+                let until = buffer.up_to(from, CHUNK);
                 prop_assert!(until - from <= 1 || bytes(&rows[from..until]) <= CHUNK);
                 prop_assert!(until == rows.len() || bytes(&rows[from..=until]) > CHUNK);
             }
-            let got = |held: &Rows| -> Vec<Row> {
-                held.iter().map(|(key, value)| (key.to_vec(), value.map(<[u8]>::to_vec))).collect()
+            let got = |buffer: &Rows| -> Vec<Row> {
+                buffer.iter().map(|(key, value)| (key.to_vec(), value.map(<[u8]>::to_vec))).collect()
             };
-            prop_assert_eq!(got(&held), rows.clone());
+            prop_assert_eq!(got(&buffer), rows.clone());
             // Only the last row of each key is left.
-            held.sort();
+            buffer.sort();
             rows.reverse();
             rows.sort_by(|(a, _), (b, _)| a.cmp(b));
             rows.dedup_by(|(later, _), (key, _)| later == key);
-            prop_assert_eq!(got(&held), rows.clone());
+            prop_assert_eq!(got(&buffer), rows.clone());
         }
     }
 }

@@ -45,7 +45,7 @@ pub(super) struct RunningTask<P: TaskProcessor> {
     /// When the task was opened; `None` once it [has started](Self::is_started).
     pub(super) starting_since: Option<Instant>,
     /// The task does not start before this time, unless its outputs are checked earlier.
-    pub(super) held_until: Option<Instant>,
+    pub(super) blocked_until: Option<Instant>,
     /// `None` if the outputs of the processor cannot be compared.
     pub(super) check: Option<PartitionCheck>,
     /// Number of records in the epochs that the task has closed since it was opened.
@@ -73,7 +73,7 @@ impl<P: TaskProcessor> RunningTask<P> {
             read: None,
             timer_backlogs: 0,
             starting_since: Some(Instant::now()),
-            held_until: None,
+            blocked_until: None,
             check: None,
             closed_records: 0,
             offset_due: Some(Instant::now() + REPEAT_OFFSET_AFTER),

@@ -80,7 +80,10 @@ impl<P: TaskProcessor> RunningTask<P> {
         };
         let ids = self.task.time().schema_ids.iter();
         let missing = ids.filter(|id| lookup.lookup(**id).is_none()).count();
-        if self.held_until.is_some_and(|until| Instant::now() < until) {
+        if self
+            .blocked_until
+            .is_some_and(|until| Instant::now() < until)
+        {
             return;
         }
         if missing == 0 {

@@ -53,7 +53,7 @@ impl Shape {
         const RATE: f64 = 10_000.0;
         let seconds = self.reports as f64 / RATE;
         let wave = Duration::from_secs_f64(seconds / 20.0).max(Duration::from_millis(1));
-        let held_back = if self.disorder { 0.02 } else { 0.0 };
+        let share = if self.disorder { 0.02 } else { 0.0 };
         let settings = Settings {
             agents: self.agents,
             objects: (0..self.objects).map(Self::object).collect(),
@@ -68,8 +68,8 @@ impl Shape {
             silent: 0,
             silent_after: Duration::ZERO,
             lying: self.agents / 10,
-            reordered: held_back,
-            repeated: held_back,
+            reordered: share,
+            repeated: share,
             count: Some(self.reports),
             duration: None,
             first_sequence: 1,

@@ -228,7 +228,9 @@ impl Run {
             let cluster = self.world.cluster("").await?;
             let present = cluster.instances.iter().filter(|i| i.present).count();
             let tasks = cluster.tasks.iter();
-            let behind: Vec<_> = tasks.filter(|task| !holds(task, present > 1)).collect();
+            let behind: Vec<_> = tasks
+                .filter(|task| !is_settled(task, present > 1))
+                .collect();
             ensure!(!cluster.tasks.is_empty() && behind.is_empty(), "{behind:?}");
             Ok(())
         };
@@ -295,7 +297,7 @@ impl Run {
 
 /// Does the owner process the partition, and are all standbys up to date? If there are other instances (`others`), the
 /// partition must have a standby.
-fn holds(task: &Task, others: bool) -> bool {
+fn is_settled(task: &Task, others: bool) -> bool {
     let followed = !others || !task.standbys.is_empty();
     task.running && followed && task.standbys.iter().all(|s| s.lag == Some(0))
 }
@@ -317,7 +319,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_partition_is_held_when_its_owner_runs_and_its_standbys_lack_nothing() {
+    fn a_partition_is_settled_when_its_owner_runs_and_its_standbys_lack_nothing() {
         let standby = |lag| Standby {
             instance: "i1".to_owned(),
             lag,
@@ -338,7 +340,11 @@ mod tests {
                 running,
                 standbys,
             };
-            assert_eq!(holds(&task, others), expected, "{task:?}, others: {others}");
+            assert_eq!(
+                is_settled(&task, others),
+                expected,
+                "{task:?}, others: {others}"
+            );
         }
     }
 }

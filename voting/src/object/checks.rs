@@ -106,7 +106,7 @@ impl<S: Scenario> Object<S> {
             return agent;
         };
         let vote = self.votes.get(at);
-        if !vote.counted && !self.is_held(vote.agent) {
+        if !vote.counted && !self.is_suspended(vote.agent) {
             return AgentChecks::after_expired_vote((vote.observed_at_ms, vote.sequence));
         }
         // A recovered vote has no report, and may have been about any check. So the next report replaces it.
@@ -202,7 +202,8 @@ impl<S: Scenario> Object<S> {
         for agent_id in due {
             let mut agent = checks.take(&agent_id).unwrap_or_default();
             let expired = agent.expire(self.normal_vote(), freshness_ms, now_ms);
-            has_trouble_ended |= expired.has_trouble_ended && !self.is_held(agent_id.as_bytes());
+            has_trouble_ended |=
+                expired.has_trouble_ended && !self.is_suspended(agent_id.as_bytes());
             self.vote_by_checks(&agent_id, &agent, &expired);
             votes += u64::from(agent.checks().is_empty());
             checks.put(&agent_id, agent);

@@ -231,7 +231,7 @@ impl<S: Scenario> Object<S> {
         };
         case.votes.iter().any(|vote| {
             self.is_trouble(vote.verdict)
-                && !self.is_held(vote.agent)
+                && !self.is_suspended(vote.agent)
                 && open.agents.iter().any(|id| id.as_bytes() == vote.agent)
         })
     }
@@ -316,7 +316,7 @@ impl<S: Scenario> Object<S> {
 
     fn unmuted_checks_with_agents(&self) -> impl Iterator<Item = (&str, &Check)> {
         let checks = self.checks.iter().flat_map(|checks| checks.iter());
-        checks.filter(|(agent_id, _)| !self.is_held(agent_id.as_bytes()))
+        checks.filter(|(agent_id, _)| !self.is_suspended(agent_id.as_bytes()))
     }
 
     /// The summaries of the trouble that is open, or has been during the open incident. An agent's summary of all requests has the

@@ -36,7 +36,8 @@ pub struct Withdrawal {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Exclusions {
     /// The agents whose vote is fresh, and counts again when their mute or withdrawal ends.
-    pub(crate) held: BTreeSet<String>,
+    #[serde(rename = "held")]
+    pub(crate) suspended: BTreeSet<String>,
     /// Each withdrawal has the time and the sequence number of the discarded vote.
     pub(super) withdrawals: BTreeMap<String, (Withdrawal, (i64, i64))>,
 }
@@ -56,12 +57,12 @@ impl Exclusions {
     /// Will time alone change something?
     pub(crate) fn is_pending(&self) -> bool {
         let mut withdrawals = self.withdrawals.values();
-        !self.held.is_empty() || withdrawals.any(|(one, _)| one.expires_at_ms.is_some())
+        !self.suspended.is_empty() || withdrawals.any(|(one, _)| one.expires_at_ms.is_some())
     }
 
     /// Estimated size in memory, in bytes.
     pub(super) fn bytes(&self) -> usize {
-        let agents = self.held.iter().chain(self.withdrawals.keys());
+        let agents = self.suspended.iter().chain(self.withdrawals.keys());
         300 + agents.map(|id| 32 + id.len()).sum::<usize>() + 500 * self.withdrawals.len()
     }
 
@@ -69,7 +70,7 @@ impl Exclusions {
     #[cold]
     pub(super) fn explain(&self, why: Option<String>) -> String {
         let muted = self
-            .held
+            .suspended
             .iter()
             .filter(|id| !self.withdrawals.contains_key(*id));
         let muted = muted.map(|id| format!("{id} (muted)"));
@@ -94,27 +95,29 @@ impl<S: Scenario> Object<S> {
     /// The agents whose vote is fresh, but excluded.
     pub(crate) fn excluded_agents(&self) -> BTreeSet<String> {
         let all = self.exclusions.as_ref();
-        all.map(|all| all.held.clone()).unwrap_or_default()
+        all.map(|all| all.suspended.clone()).unwrap_or_default()
     }
 
     /// Is the vote of this agent fresh, but excluded?
-    pub(super) fn is_held(&self, agent: &[u8]) -> bool {
+    pub(super) fn is_suspended(&self, agent: &[u8]) -> bool {
         let agent_id = str::from_utf8(agent).unwrap_or_default();
         self.exclusions
             .as_ref()
-            .is_some_and(|all| all.held.contains(agent_id))
+            .is_some_and(|all| all.suspended.contains(agent_id))
     }
 
-    /// Is the vote of this agent held, or has an operator withdrawn it?
+    /// Is the vote of this agent suspended, or has an operator withdrawn it?
     pub(crate) fn is_set_aside(&self, agent_id: &str) -> bool {
         let all = self.exclusions.as_ref();
-        all.is_some_and(|all| all.held.contains(agent_id) || all.withdrawals.contains_key(agent_id))
+        all.is_some_and(|all| {
+            all.suspended.contains(agent_id) || all.withdrawals.contains_key(agent_id)
+        })
     }
 
     /// Call this when a vote has stopped being fresh before its usual time.
     pub(super) fn release(&mut self, agent_id: &str) {
         if let Some(all) = &mut self.exclusions {
-            all.held.remove(agent_id);
+            all.suspended.remove(agent_id);
         }
     }
 
@@ -133,11 +136,16 @@ impl<S: Scenario> Object<S> {
 
     /// Call this after a report was stored. Returns `true` if the votes of its agent do not count.
     #[cold]
-    pub(crate) fn hold_if_excluded(&mut self, agent_id: &str, mutes: &Mutes, now_ms: i64) -> bool {
+    pub(crate) fn suspend_if_excluded(
+        &mut self,
+        agent_id: &str,
+        mutes: &Mutes,
+        now_ms: i64,
+    ) -> bool {
         let is_excluded = self.is_excluded(agent_id, mutes, now_ms);
         if is_excluded && self.position_of(agent_id).ballot.is_some() {
             let all = self.exclusions.get_or_insert_default();
-            all.held.insert(agent_id.to_owned());
+            all.suspended.insert(agent_id.to_owned());
         }
         is_excluded
     }
@@ -158,8 +166,8 @@ impl<S: Scenario> Object<S> {
 
     /// Was the object last changed under other mutes, so that its votes or its timer are wrong?
     pub(crate) fn lags_behind(&self, mutes: &Mutes, now_ms: i64) -> bool {
-        let mut held = self.exclusions.iter().flat_map(|all| &all.held);
-        held.any(|agent_id| self.excluded_until_ms(agent_id, mutes, now_ms) < self.timer_ms)
+        let mut suspended = self.exclusions.iter().flat_map(|all| &all.suspended);
+        suspended.any(|agent_id| self.excluded_until_ms(agent_id, mutes, now_ms) < self.timer_ms)
             || self.muted_positions(mutes, now_ms).next().is_some()
             || self
                 .grace
@@ -176,14 +184,14 @@ impl<S: Scenario> Object<S> {
         now_ms: i64,
     ) -> ExclusionsApplied {
         let mut applied = ExclusionsApplied::default();
-        let mut held = BTreeSet::new();
+        let mut suspended = BTreeSet::new();
         if let Some(grace) = &mut self.grace {
             applied.has_changed = grace.awaits_muted(mutes, now_ms);
             applied.has_removed_trouble =
                 grace.exclude(|id| mutes.until_ms(id.as_bytes(), now_ms).is_some());
         }
-        let was_held = self.exclusions.iter().flat_map(|all| &all.held);
-        let positions = was_held.filter_map(|agent_id| self.votes.find(agent_id).ok());
+        let was_suspended = self.exclusions.iter().flat_map(|all| &all.suspended);
+        let positions = was_suspended.filter_map(|agent_id| self.votes.find(agent_id).ok());
         let positions: BTreeSet<usize> = positions
             .chain(self.muted_positions(mutes, now_ms))
             .collect();
@@ -199,17 +207,17 @@ impl<S: Scenario> Object<S> {
             let expires_ms = expires_ms.filter(|_| !self.has_checks_of(vote.agent));
             let is_fresh = expires_ms.is_none_or(|at_ms| at_ms > now_ms);
             let until_ms = self.excluded_until_ms(&agent_id, mutes, now_ms);
-            let was_held = self.is_held(vote.agent);
-            applied.has_changed |= is_fresh && was_held != until_ms.is_some();
-            applied.has_removed_trouble |= !was_held && self.is_trouble(vote.verdict);
+            let was_suspended = self.is_suspended(vote.agent);
+            applied.has_changed |= is_fresh && was_suspended != until_ms.is_some();
+            applied.has_removed_trouble |= !was_suspended && self.is_trouble(vote.verdict);
             self.set_counted(at, is_fresh && until_ms.is_none());
             if is_fresh {
                 times.extend([expires_ms, until_ms]);
-                held.extend(until_ms.map(|_| agent_id));
+                suspended.extend(until_ms.map(|_| agent_id));
             }
         }
         let mut all = self.exclusions.take().unwrap_or_default();
-        all.held = held;
+        all.suspended = suspended;
         all.withdrawals.retain(|agent_id, (withdrawal, order)| {
             let vote = self.votes.find(agent_id).map(|at| self.votes.head(at));
             let is_stored = vote.is_ok_and(|vote| (vote.observed_at_ms, vote.sequence) == *order);
@@ -224,7 +232,7 @@ impl<S: Scenario> Object<S> {
             .min()
             .filter(|ms| *ms < i64::MAX);
         self.exclusions =
-            Some(all).filter(|all| !all.held.is_empty() || !all.withdrawals.is_empty());
+            Some(all).filter(|all| !all.suspended.is_empty() || !all.withdrawals.is_empty());
         applied
     }
 

@@ -236,8 +236,8 @@ impl<S: Scenario> Object<S> {
             Err(at) => return VoteOutcome::Newer(VotePosition::free(at)),
         };
         let vote = self.votes.head(at);
-        let held = (vote.observed_at_ms, vote.sequence);
-        match (opinion.observed_at_ms, opinion.sequence).cmp(&held) {
+        let stored = (vote.observed_at_ms, vote.sequence);
+        match (opinion.observed_at_ms, opinion.sequence).cmp(&stored) {
             std::cmp::Ordering::Greater => VoteOutcome::Newer(VotePosition {
                 vote: Ok(at),
                 ballot: vote.ballot(),
@@ -711,7 +711,7 @@ impl<S: Scenario> Object<S> {
         verdict_since_ms(self.current.as_ref(), self.history.as_deref())
     }
 
-    /// Replaces the history by the current state, whose verdict has held since `verdict_since_ms`.
+    /// Replaces the history by the current state, whose verdict has lasted since `verdict_since_ms`.
     pub(crate) fn set_verdict_since(&mut self, verdict_since_ms: i64) {
         self.history = self
             .current

@@ -58,7 +58,7 @@ impl<S: Scenario> Object<S> {
 
     /// Does a vote still count when the object has handled its timer, if that is due?
     fn is_fresh(&self, vote: &StoredVote<'_>, freshness_ms: i64, now_ms: i64) -> bool {
-        (vote.counted || self.is_held(vote.agent))
+        (vote.counted || self.is_suspended(vote.agent))
             && (self.timer_ms.is_some_and(|due_ms| due_ms > now_ms)
                 || vote.expiry_ms(freshness_ms) > now_ms
                 || self.has_checks_of(vote.agent))
@@ -93,7 +93,7 @@ impl<S: Scenario> Object<S> {
         let first = self.trouble.first().map(|first| first.vote as usize);
         let expired = heads.filter(|(at, head)| !head.counted && Some(*at) != first);
         let expired = expired.filter(|(at, _)| {
-            self.exclusions.is_none() || !self.is_held(self.votes.get(*at).agent)
+            self.exclusions.is_none() || !self.is_suspended(self.votes.get(*at).agent)
         });
         let mut expired: Vec<_> = expired
             .map(|(at, head)| (head.observed_at_ms, at))

@@ -94,7 +94,7 @@ impl ExcludedVote {
         let all = read(row).map_err(anyhow::Error::msg)?.exclusions;
         let all = all.unwrap_or_default();
         let mut found = BTreeMap::<_, Self>::new();
-        for agent_id in all.held {
+        for agent_id in all.suspended {
             let is_muted = !all.withdrawals.contains_key(&agent_id);
             found.entry(agent_id).or_default().is_muted = is_muted;
         }

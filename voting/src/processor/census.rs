@@ -137,7 +137,7 @@ impl Census {
             let is_muted = object
                 .exclusions
                 .as_ref()
-                .is_some_and(|all| all.held.contains(agent_id));
+                .is_some_and(|all| all.suspended.contains(agent_id));
             let Some(counts) = self.counts_of(agent_id, vote.counted || is_muted) else {
                 continue;
             };

@@ -208,7 +208,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         // A check makes no agent steady: Prometheus repeats a resolved alert for 15 minutes, and then falls silent.
         self.note_heard(report, applied.is_trouble.is_some(), now_ms, || None);
         let mut found = Findings::expiry_at(applied.expires_at_ms);
-        found.is_excluded_report = update.hold_if_muted(object, agent_id);
+        found.is_excluded_report = update.suspend_if_muted(object, agent_id);
         found.has_trouble_ended = applied.has_trouble_ended || applied.resolves_alert;
         found.add(self.note_check(update, object, &applied, is_excluded, report));
         if applied.expires_at_ms.is_none() || object.is_overfull() {

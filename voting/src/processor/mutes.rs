@@ -11,9 +11,9 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
     /// Call this after a report was stored. Returns `true` if the votes of its agent do not count. The object then
     /// remembers the vote, so that it counts again when the mute or the withdrawal ends.
     #[inline(always)]
-    pub(super) fn hold_if_muted(&self, object: &mut Object<S>, agent_id: &str) -> bool {
+    pub(super) fn suspend_if_muted(&self, object: &mut Object<S>, agent_id: &str) -> bool {
         let mutes = self.processor.partition.mutes();
-        object.may_exclude(mutes) && object.hold_if_excluded(agent_id, mutes, self.now_ms)
+        object.may_exclude(mutes) && object.suspend_if_excluded(agent_id, mutes, self.now_ms)
     }
 
     /// Removes muted and withdrawn votes from the tally, and adds those whose exclusion has ended.

@@ -297,7 +297,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         if object.grace.is_some() {
             object.note_awaited(opinion, "", report.record.value);
         }
-        let is_excluded = update.hold_if_muted(object, opinion.agent_id);
+        let is_excluded = update.suspend_if_muted(object, opinion.agent_id);
         if !is_fresh {
             self.count_late(update, Some(object), opinion);
             object.prune();

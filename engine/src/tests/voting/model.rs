@@ -96,8 +96,8 @@ struct Open {
 
 impl Model {
     fn report(&mut self, report: &SiteAttackReport) {
-        let newer = self.latest.get(&report.agent_id).is_none_or(|held| {
-            (report.observed_at_ms, report.sequence) > (held.observed_at_ms, held.sequence)
+        let newer = self.latest.get(&report.agent_id).is_none_or(|stored| {
+            (report.observed_at_ms, report.sequence) > (stored.observed_at_ms, stored.sequence)
         });
         if newer {
             (self.exists, self.has_heard) = (true, true);

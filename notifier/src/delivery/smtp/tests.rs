@@ -54,7 +54,7 @@ impl TestServer {
     }
 
     /// From now on, does not reply to the content of a mail.
-    pub(crate) fn hold(&self) {
+    pub(crate) fn stall(&self) {
         self.got.permits.forget_permits(PERMITS);
     }
 

@@ -137,7 +137,7 @@ fn a_service_that_stops_answering_has_not_caught_up() {
 }
 
 #[test]
-fn an_alarm_of_the_present_ends_the_hold_of_its_object() {
+fn an_alarm_of_the_present_ends_the_deferral_of_its_object() {
     let mut world = World::new(OPS);
     world.until(600);
     for (verdict, second) in [(ATTACK, 100), ("CLEAR", 200), (ATTACK, 600)] {

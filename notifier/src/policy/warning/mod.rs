@@ -2,7 +2,7 @@
 //! gone, but alarms get through.
 //!
 //! A warning stays open until its cause has been absent for a while. That keeps a cause that comes and goes from sending
-//! further messages. A warning that is raised during planned work is held until the work ends. Times are in ms since 1970.
+//! further messages. A warning that is raised during planned work is deferred until the work ends. Times are in ms since 1970.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -118,7 +118,7 @@ pub(crate) struct WarningDetector {
     /// The causes without a warning that were in each round since this time.
     suspected: BTreeMap<WarningCause, i64>,
     /// The warnings that are raised, and wait for the end of planned work.
-    held: BTreeMap<WarningCause, Warning>,
+    deferred: BTreeMap<WarningCause, Warning>,
     open: BTreeMap<WarningCause, Warning>,
     /// By application.
     stops: BTreeMap<String, Stops>,
@@ -149,7 +149,7 @@ impl WarningDetector {
         Self {
             after_ms,
             suspected: BTreeMap::new(),
-            held: BTreeMap::new(),
+            deferred: BTreeMap::new(),
             open: BTreeMap::new(),
             stops: BTreeMap::new(),
         }
@@ -178,17 +178,17 @@ impl WarningDetector {
             (now_ms - warning.seen_ms).abs() < cause.condition().quiet_ms(self.after_ms)
         });
         if !probe.is_planned(now_ms) {
-            self.release(probe);
+            self.open_deferred(probe);
         }
     }
 
-    /// Opens the held warnings of an application. One about stops waits for a gap, so that they share a message.
-    fn release(&mut self, probe: &WarningProbe<'_>) {
-        let released = self.held.extract_if(.., |cause, _| {
+    /// Opens the deferred warnings of an application. One about stops waits for a gap, so that they share a message.
+    fn open_deferred(&mut self, probe: &WarningProbe<'_>) {
+        let ready = self.deferred.extract_if(.., |cause, _| {
             let awaits_gap = cause.kind == WarningKind::Stops && probe.has_unreported_gap;
             cause.application_id == probe.application_id && !awaits_gap
         });
-        self.open.extend(released);
+        self.open.extend(ready);
     }
 
     /// Is `finding` neither too old, nor a loss that operators know or will know of? A lasting problem counts only outside
@@ -212,7 +212,7 @@ impl WarningDetector {
     /// Keeps the warning of `cause` open, or opens it if the finding has lasted long enough.
     fn confirm(&mut self, cause: &WarningCause, finding: &Finding, since_ms: i64, now_ms: i64) {
         let seen_ms = finding.at_ms.unwrap_or(now_ms).min(now_ms);
-        if let Some(open) = self.open.get_mut(cause).or(self.held.get_mut(cause)) {
+        if let Some(open) = self.open.get_mut(cause).or(self.deferred.get_mut(cause)) {
             // Each change of a warning is a write to the journal. Objects that lose their voters now are named in the next
             // warning, so they must not keep this one open.
             if seen_ms - open.seen_ms >= self.after_ms && finding.kind != WarningKind::VotersLost {
@@ -255,7 +255,7 @@ impl WarningDetector {
                 false => String::new(),
             },
         };
-        let is_raised = self.open.contains_key(&cause) || self.held.contains_key(&cause);
+        let is_raised = self.open.contains_key(&cause) || self.deferred.contains_key(&cause);
         // A notifier that has just started learns only from the journal whether it is the active one.
         let is_undecided = stops.are_planned && !probe.is_active && !probe.is_standby;
         if is_raised || is_undecided || !has_room {
@@ -272,17 +272,17 @@ impl WarningDetector {
     pub(crate) fn raise(&mut self, warning: Warning) {
         let cause = &warning.cause;
         if !self.open.contains_key(cause) && self.has_room(&cause.application_id, cause.kind) {
-            self.held.entry(cause.clone()).or_insert(warning);
+            self.deferred.entry(cause.clone()).or_insert(warning);
         }
     }
 
-    /// Continues from the `checkpoint` in the journal of the application `id`. A warning that no recipient has yet is held
+    /// Continues from the `checkpoint` in the journal of the application `id`. A warning that no recipient has yet is deferred
     /// again during planned work.
     pub(crate) fn restore(&mut self, checkpoint: &OutageCheckpoint, id: &str) {
         for StoredWarning { warning, told } in checkpoint.warnings_of(id) {
             self.raise(warning.clone());
             if !told.is_empty() {
-                self.open.extend(self.held.remove_entry(&warning.cause));
+                self.open.extend(self.deferred.remove_entry(&warning.cause));
             }
         }
         if checkpoint.is_planned(id) {
@@ -292,7 +292,7 @@ impl WarningDetector {
     }
 
     fn has_room(&self, application_id: &str, kind: WarningKind) -> bool {
-        let all = self.open.keys().chain(self.held.keys());
+        let all = self.open.keys().chain(self.deferred.keys());
         let similar =
             all.filter(|other| other.kind == kind && other.application_id == application_id);
         similar.count() < MAX_OPEN
@@ -304,8 +304,8 @@ impl WarningDetector {
     }
 
     /// The warnings that wait for the end of planned work, for the checkpoint.
-    pub(crate) fn held_warnings(&self) -> impl Iterator<Item = StoredWarning> {
-        self.held.values().map(|warning| StoredWarning {
+    pub(crate) fn deferred_warnings(&self) -> impl Iterator<Item = StoredWarning> {
+        self.deferred.values().map(|warning| StoredWarning {
             warning: warning.clone(),
             told: Vec::new(),
         })

@@ -187,7 +187,7 @@ fn the_warnings_of_one_kind_are_bounded() {
         detector.raise(warning(WarningKind::AgentSilent, &number.to_string()));
     }
     detector.raise(warning(WarningKind::Stops, ""));
-    assert_eq!(detector.held_warnings().count(), MAX_OPEN + 1);
+    assert_eq!(detector.deferred_warnings().count(), MAX_OPEN + 1);
 }
 
 /// The messages about a warning that is open for two hours.

@@ -121,14 +121,14 @@ impl ProgressWatcher {
         let asked_ms = now_ms();
         let ends = topic.ends(&self.uncommitted)?;
         progress.add(&copied, &ends, asked_ms..now_ms())?;
-        let mut held = progress.behind(asked_ms - EXPLAINED_AFTER_MS);
-        if !held.is_empty() {
+        let mut blocked = progress.behind(asked_ms - EXPLAINED_AFTER_MS);
+        if !blocked.is_empty() {
             let stable = topic.ends(&self.committed)?;
-            held.retain(|at| stable.get(at) <= copied.get(at) && stable.get(at) < ends.get(at));
+            blocked.retain(|at| stable.get(at) <= copied.get(at) && stable.get(at) < ends.get(at));
         }
-        Ok(match held.is_empty() {
+        Ok(match blocked.is_empty() {
             true => SourceDelay::Backlog,
-            false => SourceDelay::OpenTransaction(held),
+            false => SourceDelay::OpenTransaction(blocked),
         })
     }
 }

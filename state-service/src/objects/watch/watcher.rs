@@ -253,7 +253,7 @@ impl<S: SnapshotSource> Watcher<S> {
             }
         }
         events.shrink_to_fit();
-        Some(Ok(memory.hold(events.into())))
+        Some(Ok(memory.attach_to(events.into())))
     }
 
     /// The next transitions, or a heartbeat.

@@ -114,21 +114,21 @@ impl World {
         for (number, task) in (0..).zip(&plan.tasks) {
             let owns = task.owner.as_deref() == Some(name);
             let follows = task.standbys.iter().any(|standby| standby == name);
-            let held = p
+            let here = p
                 .controller
                 .local()
-                .held()
+                .partitions()
                 .get(&number)
-                .map(|held| held.phase);
+                .map(|here| here.phase);
             let expected = match (owns, follows) {
                 (true, _) => Some(PartitionPhase::Running),
                 (false, true) => Some(PartitionPhase::Following),
                 (false, false) => None,
             };
             let runs = p.workers.values().any(|w| w.tasks.contains_key(&number));
-            if held != expected || runs != owns || follows != p.restorer.follows(number) {
+            if here != expected || runs != owns || follows != p.restorer.follows(number) {
                 return Some(format!(
-                    "{name} has partition {number} as {held:?}, not {expected:?}"
+                    "{name} has partition {number} as {here:?}, not {expected:?}"
                 ));
             }
             if task.standbys.len() != self.swarm.standbys.min(running.len() - 1) {
@@ -204,13 +204,13 @@ impl World {
     fn check_reads(&mut self, from: &Sender, partition: u32) {
         let clock = self.clock();
         let answers = |p: &&Process| {
-            let held = p.controller.local().held().get(&partition);
+            let here = p.controller.local().partitions().get(&partition);
             p.machine != from.machine
                 && p.controller.is_running()
                 && clock < p.lease
-                && held.is_some_and(|held| {
+                && here.is_some_and(|here| {
                     matches!(
-                        held.phase,
+                        here.phase,
                         PartitionPhase::Opening | PartitionPhase::Running
                     )
                 })

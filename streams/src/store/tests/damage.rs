@@ -251,7 +251,7 @@ fn opens_stores_in_parallel_even_if_some_fail() {
         store.flush().unwrap();
     }
     // Store 4 is in use. All others but store 2 are damaged.
-    let held = folder.open(4, 0).unwrap();
+    let first = folder.open(4, 0).unwrap();
     for partition in partitions.iter().filter(|p| ![2, 4].contains(*p)) {
         fs::remove_file(dir.path().join(partition.to_string()).join("CURRENT")).unwrap();
     }
@@ -266,7 +266,7 @@ fn opens_stores_in_parallel_even_if_some_fail() {
         assert!(store.path.ends_with(partition.to_string()), "{partition}");
         assert_eq!(store.is_empty().unwrap(), partition != 2, "{partition}");
     }
-    drop(held);
+    drop(first);
 }
 
 #[test]

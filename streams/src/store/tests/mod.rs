@@ -96,11 +96,11 @@ fn scans_one_prefix_in_order() {
 fn is_open_once_in_a_process() {
     let dir = tempfile::tempdir().unwrap();
     let open = || Store::open(&shared(), dir.path(), "app", 0);
-    let held = open().unwrap();
+    let first = open().unwrap();
     let error = open().unwrap_err();
     assert!(error.is_still_open_here(), "{error}");
     assert!(error.to_string().contains("in use by this process"));
-    drop(held);
+    drop(first);
     open().unwrap();
 }
 

@@ -92,7 +92,7 @@ impl Sent<'_> {
         let until = rows.up_to(self.rows, self.round_bytes);
         let range = std::mem::replace(&mut self.rows, until)..until;
         let partition = Some(kafka_partition(self.task.partition));
-        producer.produce_held(topics.changelog, partition, rows, range, || {
+        producer.produce_pinned(topics.changelog, partition, rows, range, || {
             goes_on(settings)
         })
     }
@@ -121,7 +121,7 @@ impl Sent<'_> {
             let mut from = range.start;
             for (index, headers) in outputs.headers(range.clone()) {
                 producer
-                    .produce_held(topic, partition, outputs, from..index, || goes_on(settings))?;
+                    .produce_pinned(topic, partition, outputs, from..index, || goes_on(settings))?;
                 from = index + 1;
                 for record in outputs.messages(index..from) {
                     producer.produce_with_headers((topic, partition), record, headers, || {
@@ -129,7 +129,7 @@ impl Sent<'_> {
                     })?;
                 }
             }
-            producer.produce_held(topic, partition, outputs, from..range.end, || {
+            producer.produce_pinned(topic, partition, outputs, from..range.end, || {
                 goes_on(settings)
             })?;
         }

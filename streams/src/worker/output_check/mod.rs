@@ -43,7 +43,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Time between two looks at the ends of partitions that agree.
 const WATCH_INTERVAL: Duration = Duration::from_secs(15);
 /// After an outage, a task waits for its first check for at most this time.
-const MAX_HOLD: Duration = Duration::from_secs(8);
+const MAX_BLOCKED: Duration = Duration::from_secs(8);
 /// If the checks of a partition fail for this time, the worker is not ready.
 const FAILS_AFTER: Duration = Duration::from_secs(20);
 
@@ -135,7 +135,7 @@ impl OutputCheck {
         // Kafka may have been down, and the topic may have the results of the next records already.
         let follows_outage = (1..now_ms() - MAX_GAP_MS).contains(&time.clock.now_ms);
         if follows_outage && mark.last.is_some() {
-            running.held_until = Some(due + MAX_HOLD);
+            running.blocked_until = Some(due + MAX_BLOCKED);
         } else {
             due += PAUSE;
         }
@@ -206,7 +206,7 @@ impl OutputCheck {
         let failure = check.failure.take();
         let is_watch = matches!(check.next, Check::End(_) | Check::Schemas);
         check.due = now + PAUSE;
-        running.held_until.take_if(|_| finding.is_ok());
+        running.blocked_until.take_if(|_| finding.is_ok());
         let may_have_gap =
             matches!(check.next, Check::Tail(mark) if mark.unverified_since_ms.is_some());
         match finding {

@@ -323,7 +323,7 @@ impl ChainRun {
             }
         }
         self.change_sites(50);
-        self.hold().await
+        self.let_fault_last().await
     }
 
     /// Without an `instance`, shifts the broker's clock.
@@ -342,7 +342,7 @@ impl ChainRun {
         self.change_sites(40);
         self.wait(Duration::from_secs(6)).await?;
         if seconds < 0 {
-            self.hold().await?;
+            self.let_fault_last().await?;
         }
         shift(self, 0)
     }

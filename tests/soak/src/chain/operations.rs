@@ -21,7 +21,7 @@ impl ChainRun {
         self.wait_for_agreement().await?;
         self.fleet.set_defect(&agent, Some(defect));
         self.say(&site, true);
-        self.hold().await?;
+        self.let_fault_last().await?;
         // No later message may ring either.
         self.wait(self.outage_after * 3 / 2).await?;
         self.fleet.set_defect(&agent, None);
@@ -61,7 +61,7 @@ impl ChainRun {
     pub(super) async fn close_mailbox(&mut self) -> Result<()> {
         self.receivers.mailbox.refuse(&format!("desk@{SOLO}"));
         self.say(SOLO, true);
-        self.hold().await?;
+        self.let_fault_last().await?;
         self.wait(self.outage_after / 2).await
     }
 
@@ -78,7 +78,7 @@ impl ChainRun {
         let [site, ..] = PAIRS[0].routed_sites();
         let has_alarm = self.timeline.checker().attacked().contains(&site);
         self.say(&site, !has_alarm);
-        self.hold().await?;
+        self.let_fault_last().await?;
         self.wait(self.outage_after * 3 / 2).await?;
         self.receivers.is_mail_up.send_replace(true);
         Ok(())

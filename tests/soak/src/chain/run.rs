@@ -265,7 +265,7 @@ impl ChainRun {
     }
 
     /// Lets a fault last until it has proved harmless, or a person is told.
-    pub(super) async fn hold(&mut self) -> Result<()> {
+    pub(super) async fn let_fault_last(&mut self) -> Result<()> {
         self.wait_until(STEP, |checker| checker.all_agree() || checker.is_told())
             .await
     }

@@ -37,13 +37,13 @@ impl Rest {
 }
 
 /// The partitions whose timers may still wait for copies. That can last long if the copier has moved several times.
-struct HeldTimers {
+struct BlockedTimers {
     /// When the writing ended, in ms since 1970.
     paused_ms: i64,
     partitions: BTreeSet<i32>,
 }
 
-impl HeldTimers {
+impl BlockedTimers {
     fn add(&mut self, tick: &Record) -> Result<()> {
         let content: serde_json::Value =
             serde_json::from_slice(tick.value.as_deref().unwrap_or_default())?;
@@ -66,7 +66,7 @@ impl Checker {
         let deadline = Instant::now() + patience;
         let mut source = source::Stretch::new();
         let mut rest = Rest::default();
-        let mut held = HeldTimers {
+        let mut blocked = BlockedTimers {
             paused_ms: now_ms(),
             partitions: BTreeSet::new(),
         };
@@ -81,7 +81,7 @@ impl Checker {
                 if !record.is_tick() {
                     self.source_ends.insert(record.partition, record.offset + 1);
                 } else if self.place.has_source_topic {
-                    held.add(&record)?;
+                    blocked.add(&record)?;
                 }
                 let judged = self.reader.judge(&record)?;
                 if self.copies.count(&record) || matches!(judged, source::Judged::Position) {
@@ -105,7 +105,7 @@ impl Checker {
                 }
                 behind => behind.context("cannot read the committed offsets of the reports")?,
             };
-            rest.looked(behind.len() + self.copies.missing() + held.partitions.len());
+            rest.looked(behind.len() + self.copies.missing() + blocked.partitions.len());
             if Instant::now() > deadline {
                 let lost = behind.into_iter().map(|(partition, committed, end)| {
                     let what = format!(

@@ -34,7 +34,7 @@ pub(super) async fn open_transaction(world: &World, step: &Step) -> Result<Strin
         Ok(producer)
     };
     let producer = world.eventually("a producer", TIMEOUT, claim).await?;
-    match hold(world, &producer, step).await {
+    match keep_open(world, &producer, step).await {
         Ok(note) => Ok(note),
         // Another fault has broken a broker. A new producer ends the transaction.
         Err(error) => {
@@ -44,7 +44,7 @@ pub(super) async fn open_transaction(world: &World, step: &Step) -> Result<Strin
     }
 }
 
-async fn hold(world: &World, producer: &Arc<kafka::Producer>, step: &Step) -> Result<String> {
+async fn keep_open(world: &World, producer: &Arc<kafka::Producer>, step: &Step) -> Result<String> {
     let topic = foreign_topic(&world.app.names().reports);
     let writes = world.writer.foreign_reports(1 + step.target % 3);
     producer.begin_transaction()?;

@@ -41,7 +41,7 @@ impl Watchdog {
 
     fn checkpoint(&self, now_ms: i64) -> String {
         let mut warnings = self.policy.open_warnings();
-        warnings.extend(self.warnings.held_warnings());
+        warnings.extend(self.warnings.deferred_warnings());
         let outages = self.policy.unfinished_outages();
         let checkpoint = OutageCheckpoint {
             stopped_since: self.warnings.stopped_since(),

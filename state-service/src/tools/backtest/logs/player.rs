@@ -210,7 +210,7 @@ impl<'p, S: Scenario> Player<'p, S> {
             })
         })?;
         self.flush(&mut run)?;
-        let until_ms = self.levels.end_ms + rule.map_or(0, RequestRule::hold_ms);
+        let until_ms = self.levels.end_ms + rule.map_or(0, RequestRule::prolonged_ms);
         let found = run.replay.finish(until_ms)?;
         self.rejected = self.rejected.max(found.rejected);
         if run.refused.0 > self.refused.0 {
@@ -271,7 +271,7 @@ impl<'p, S: Scenario> Player<'p, S> {
         if let Some((rule, event)) = thresholds.requests.as_ref().zip(event.as_ref())
             && self.levels.is_request(event)
         {
-            rule.hold_attack(&mut vote);
+            rule.prolong_attack(&mut vote);
         }
         run.batch.extend(is_attack.then_some(vote));
         Ok(())

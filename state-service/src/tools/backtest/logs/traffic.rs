@@ -38,7 +38,7 @@ pub(super) struct Traffic {
     pub(super) most_active: Vec<String>,
     /// The most requests within a minute.
     pub(super) peak: u64,
-    /// How long the incident was, without the time for which its alarm was held.
+    /// How long the incident was, without the time for which its alarm was prolonged.
     pub(super) length_ms: Option<i64>,
     pub(super) shares: Shares,
 }

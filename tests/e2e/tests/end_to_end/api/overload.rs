@@ -99,9 +99,9 @@ async fn slow_clients_watchers_and_large_bodies_stay_within_the_budget() -> Resu
         let before_mib = memory_mib(&service, "VmRSS")?;
 
         // The watchers read nothing, so their snapshots stay in memory.
-        let mut held = Vec::new();
+        let mut connections = Vec::new();
         for _ in 0..1_000 {
-            held.push(connect(address, b"GET /v1/watch HTTP/1.1\r\nhost: localhost\r\n\r\n").await?);
+            connections.push(connect(address, b"GET /v1/watch HTTP/1.1\r\nhost: localhost\r\n\r\n").await?);
         }
         let (requests, is_over) = (largest_requests(), AtomicBool::new(false));
         let flood = async {
@@ -164,7 +164,7 @@ async fn slow_clients_watchers_and_large_bodies_stay_within_the_budget() -> Resu
         // allows for what the allocator keeps, which differs between runs.
         let allowed_mib = before_mib + HTTP_MIB + MEMORY_MIB / 5;
         ensure!(peak_mib <= allowed_mib, "{peak_mib} MiB, {before_mib} MiB before");
-        drop(held);
+        drop(connections);
         Ok(())
     })
     .await

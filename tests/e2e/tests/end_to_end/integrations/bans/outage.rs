@@ -108,7 +108,7 @@ async fn five_minutes_without_the_service_lose_no_ban_and_prolong_none() -> Resu
         }
 
         service.restart().await?;
-        let (held, free) = (
+        let (still_banned, free) = (
             [stays.clone(), new],
             [
                 short.clone(),
@@ -128,10 +128,13 @@ async fn five_minutes_without_the_service_lose_no_ban_and_prolong_none() -> Resu
                     !found.iter().flatten().any(|address| *address == long),
                     "a ban has come back"
                 );
-                ensure!(found == Some(BTreeSet::from(held.clone())), "{found:?}");
-                all_get(&edges, &held, 403).await?;
+                ensure!(
+                    found == Some(BTreeSet::from(still_banned.clone())),
+                    "{found:?}"
+                );
+                all_get(&edges, &still_banned, 403).await?;
                 all_get(&edges, &free, 200).await?;
-                ensure!(edges[2].drops(&held[1]).await && !edges[2].drops(&free[2]).await);
+                ensure!(edges[2].drops(&still_banned[1]).await && !edges[2].drops(&free[2]).await);
                 Ok(())
             },
         )
