@@ -61,7 +61,7 @@ export class Alarms {
 
   #withRate(row) {
     const now = this.present.get(row.id);
-    // The last answer can be older than the silence of the agents.
+    // The last answer can be older than the absence of the agents.
     if (!row.votes && row.condition === "silent") return row;
     // The peak of an alarm that has just begun is its present rate.
     if (!now) return row.condition === "alarm" && clock.now() - row.since < CALM_MS ? { ...row, rate: row.peak } : row;

@@ -5,7 +5,7 @@ import { agreeing, api, clock, looks, parse } from "./show.js";
 import { chipsOf, isHeld } from "./votes.js";
 
 /** Without news for this time, the page is not live. The service sends news every 2 s. */
-const SILENCE_MS = 4_800;
+const MAX_IDLE_MS = 4_800;
 /**
  * A new connection may take this time until its first event. While Kafka does not answer, the service refuses a
  * connection only after 5 s or more.
@@ -94,7 +94,7 @@ export class Watch {
   /** How far the service's clock was ahead at `heardMs`. */
   #aheadMs = 0;
   #source = null;
-  #silence = 0;
+  #idleTimer = 0;
   #retry = 0;
   #pause = SHORTEST_PAUSE_MS;
   /** Id of the last event. A new connection continues there. */
@@ -131,9 +131,9 @@ export class Watch {
     this.#source?.close();
   }
 
-  /** Notices silence. Timers can be late after a suspend of the computer, so this compares the time. */
+  /** Notices a connection without events. Timers can be late after a suspend of the computer, so this compares the time. */
   check() {
-    if (Date.now() - (this.heardMs ?? this.#begunMs) < SILENCE_MS) return;
+    if (Date.now() - (this.heardMs ?? this.#begunMs) < MAX_IDLE_MS) return;
     if (!this.lost) {
       [this.live, this.lost] = [false, true];
       this.#changed();
@@ -191,14 +191,14 @@ export class Watch {
   }
 
   #heard() {
-    this.#source.deadMs = Date.now() + SILENCE_MS;
+    this.#source.deadMs = Date.now() + MAX_IDLE_MS;
     // No transitions arrive before the snapshot is complete. So if a page that was live connects again, the events of
     // the snapshot do not keep it live.
     if (this.#seen && this.wasLive) return;
     if (this.wasLive && Date.now() - this.heardMs > SNAPSHOT_AFTER_MS) this.away = { from: this.heardMs + this.#aheadMs, until: clock.now() };
     [this.heardMs, this.#aheadMs] = [Date.now(), clock.ahead];
-    clearTimeout(this.#silence);
-    this.#silence = setTimeout(() => this.check(), SILENCE_MS);
+    clearTimeout(this.#idleTimer);
+    this.#idleTimer = setTimeout(() => this.check(), MAX_IDLE_MS);
     if (!this.live && this.#seen === null) {
       [this.live, this.wasLive, this.lost] = [true, true, false];
       this.#changed();

@@ -210,7 +210,7 @@ impl RecipientCase<'_> {
             state.verdict = self.normal_verdict().to_owned();
             state.severity = Some(Severity::Normal);
             // If the agents were silent and return long after the incident, the notice shows no duration, because it
-            // would include their silence.
+            // would include their absence.
             let is_later = known.verdict.as_deref() == Some(UNDETERMINED)
                 && tracked.level() == Level::Normal
                 && tracked

@@ -84,7 +84,7 @@ fn records_without_a_valid_agent_become_dead_letters() {
 }
 
 #[test]
-fn an_outage_of_kafka_is_not_the_silence_of_an_agent() {
+fn an_outage_of_kafka_is_not_the_absence_of_an_agent() {
     let (mut driver, back_ms) = (driver(), T0 + 300_000);
     report(&mut driver, "shop.example.com", "waf-1");
     driver.outage_until(back_ms);

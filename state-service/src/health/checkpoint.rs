@@ -1,4 +1,4 @@
-//! Keeps the silences of the expected agents and the roster in the instances topic, so that they survive a restart of all
+//! Keeps the absences of the expected agents and the roster in the instances topic, so that they survive a restart of all
 //! instances.
 //!
 //! All instances know nearly the same, so they overwrite one row. That row also has the fields of an instance that has left,
@@ -24,9 +24,10 @@ use tokio::{
 };
 
 use super::{
-    AgentService, planned_work,
+    AgentService,
+    absence::{AgentAbsences, StoredAbsences},
+    planned_work,
     roster::Roster,
-    silence::{AgentSilences, StoredSilences},
 };
 
 /// The key of the row.
@@ -40,7 +41,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Checkpoint {
-    expected_agents: StoredSilences,
+    expected_agents: StoredAbsences,
     #[serde(default)]
     roster: Roster,
 }
@@ -55,11 +56,11 @@ struct Row<T> {
 
 /// Restores the checkpoint, and then stores it and the [planned work](planned_work) whenever that is due. Never returns.
 pub(crate) async fn run(service: Arc<AgentService>, kafka: KafkaArgs, application_id: String) {
-    let expected = &service.rules.max_silence_ms;
+    let expected = &service.rules.max_absence_ms;
     let topic = TopicNames::of(&application_id).instances;
     let (stored, work) = read_patiently(&kafka, &application_id, &topic).await;
-    *service.silences.lock() =
-        AgentSilences::resume(expected.keys(), &stored.expected_agents, now_ms());
+    *service.absences.lock() =
+        AgentAbsences::resume(expected.keys(), &stored.expected_agents, now_ms());
     service.roster.lock().merge(&stored.roster);
     let writer = RowWriter {
         kafka,
@@ -73,13 +74,13 @@ pub(crate) async fn run(service: Arc<AgentService>, kafka: KafkaArgs, applicatio
 }
 
 async fn keep_storing(service: &AgentService, writer: &RowWriter, mut stored: Checkpoint) {
-    let expected = &service.rules.max_silence_ms;
+    let expected = &service.rules.max_absence_ms;
     let mut written_at: Option<Instant> = None;
     let mut has_failed = false;
     loop {
         sleep(CHECK_INTERVAL).await;
         let latest = Checkpoint {
-            expected_agents: service.silences.lock().to_stored(now_ms()),
+            expected_agents: service.absences.lock().to_stored(now_ms()),
             roster: service.roster.lock().to_stored(),
         };
         let age = written_at.map_or(WRITE_INTERVAL, |at| at.elapsed());
@@ -116,11 +117,11 @@ fn is_due(
     }
 }
 
-/// Would a restart cost an agent more than a tenth of its allowed silence? That is so after a rare heartbeat.
+/// Would a restart cost an agent more than a tenth of its allowed absence? That is so after a rare heartbeat.
 fn is_urgent(
     limits_ms: &BTreeMap<String, i64>,
-    stored: &StoredSilences,
-    latest: &StoredSilences,
+    stored: &StoredAbsences,
+    latest: &StoredAbsences,
 ) -> bool {
     limits_ms.iter().any(|(agent_id, limit_ms)| {
         let [stored_ms, latest_ms] = [stored, latest].map(|all| all.get(agent_id)?.last_heard_ms);

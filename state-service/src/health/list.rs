@@ -19,9 +19,9 @@ use voting::{
 };
 
 use super::{
+    absence::AgentAbsences,
     alerting::{AgentsNeeded, AlertingFacts, Application},
     roster::Roster,
-    silence::AgentSilences,
 };
 use crate::cluster::lag::MAX_LAG_MS;
 
@@ -32,8 +32,8 @@ const MAX_UNKNOWN_SENDERS: usize = 50;
 
 /// When an agent needs attention.
 pub(crate) struct AgentRules {
-    /// The expected agents, each with its longest silence in ms.
-    pub(crate) max_silence_ms: BTreeMap<String, i64>,
+    /// The expected agents, each with its longest absence in ms.
+    pub(crate) max_absence_ms: BTreeMap<String, i64>,
     /// An agent disagrees if it is alone for long in this many alarms.
     pub(crate) disagrees_at: u64,
     pub(crate) agents_needed: Option<AgentsNeeded>,
@@ -47,7 +47,7 @@ impl AgentRules {
                 .agents_needed
                 .as_ref()
                 .map_or(0, AgentsNeeded::without_weights),
-            max_silence_ms: self.max_silence_ms.clone(),
+            max_absence_ms: self.max_absence_ms.clone(),
             ..VoterRules::default()
         }
     }
@@ -312,7 +312,7 @@ impl InstanceAgents {
     fn is_silent(
         &self,
         agent: &Agent,
-        silences: &AgentSilences,
+        absences: &AgentAbsences,
         limit_ms: i64,
         now_ms: i64,
     ) -> Option<bool> {
@@ -320,7 +320,7 @@ impl InstanceAgents {
         if now_ms.saturating_sub(heard_ms) <= limit_ms {
             return Some(false);
         }
-        let since_ms = silences
+        let since_ms = absences
             .since_ms(&agent.agent_id)
             .unwrap_or(self.started_ms);
         let until_ms = self.complete_until_ms?;
@@ -364,7 +364,7 @@ impl AgentList {
         parts: Vec<Option<InstanceAgents>>,
         partitions: u32,
         rules: &AgentRules,
-        silences: &AgentSilences,
+        absences: &AgentAbsences,
         now_ms: i64,
     ) -> Self {
         let lacks_instance = parts.iter().any(Option::is_none);
@@ -381,13 +381,13 @@ impl AgentList {
         if is_planned {
             all.interrupted_ms = now_ms;
         }
-        for (agent_id, limit_ms) in &rules.max_silence_ms {
+        for (agent_id, limit_ms) in &rules.max_absence_ms {
             all.agent(agent_id).max_silence_ms = Some(*limit_ms);
         }
         all.attribute_unknown_senders();
         let (mut agents, mut room) = (Vec::new(), MAX_NAMES);
         for mut agent in std::mem::take(&mut all.agents).into_values() {
-            if !agent.is_pinned(&rules.max_silence_ms) {
+            if !agent.is_pinned(&rules.max_absence_ms) {
                 all.is_truncated |= room == 0;
                 let Some(left) = room.checked_sub(1) else {
                     continue;
@@ -398,7 +398,7 @@ impl AgentList {
             let is_counted = disagrees || !partial && all.counted_at_ms.is_some();
             agent.disagrees = (is_current && is_counted).then_some(disagrees);
             agent.silent = agent.max_silence_ms.map_or(Some(false), |limit_ms| {
-                let silent = all.is_silent(&agent, silences, limit_ms, now_ms);
+                let silent = all.is_silent(&agent, absences, limit_ms, now_ms);
                 silent.filter(|silent| !(*silent && partial))
             });
             if let Some(mute) = &mut agent.mute {

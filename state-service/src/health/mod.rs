@@ -1,7 +1,7 @@
 //! The agents of an application: what is known about each, which ones need attention, and their mutes.
 //!
 //! Each instance knows the votes on its partitions ([`counting`]), and the requests that it has received ([`senders`]).
-//! [`list`] adds up what the instances know. The [`silence`] of expected agents and the [`roster`] of steady ones survive
+//! [`list`] adds up what the instances know. The [`absence`] of expected agents and the [`roster`] of steady ones survive
 //! restarts in a [`checkpoint`].
 //! [`alerting`] concludes whether an alarm can get through.
 
@@ -27,6 +27,7 @@ use crate::{
     objects::{ObjectError, ObjectResult, ObjectService},
 };
 
+mod absence;
 mod alerting;
 pub(crate) mod checkpoint;
 pub(crate) mod counting;
@@ -37,13 +38,12 @@ mod planned_work;
 pub(crate) mod replicas;
 mod roster;
 pub(crate) mod senders;
-mod silence;
 
+use absence::AgentAbsences;
 pub(crate) use alerting::AgentsNeeded;
 use alerting::{AlertingFacts, Condition};
 use list::{AgentList, AgentRules, InstanceAgents};
 use roster::Roster;
-use silence::AgentSilences;
 
 /// Path at which an instance answers with its [`InstanceAgents`].
 pub(crate) const INTERNAL_PATH: &str = "/v1/internal/agents";
@@ -62,7 +62,7 @@ pub(crate) struct AgentService {
     /// Was the last list put together during planned work?
     was_planned: AtomicBool,
     /// Empty until the checkpoint is read.
-    silences: Mutex<AgentSilences>,
+    absences: Mutex<AgentAbsences>,
     /// As of the last list that this instance has put together.
     roster: Mutex<Roster>,
     /// The warning about topics with too few replicas, if there are any.
@@ -77,7 +77,7 @@ impl AgentService {
         rules: AgentRules,
         state_dir: PathBuf,
     ) -> Self {
-        senders.expect(rules.max_silence_ms.keys().cloned().collect());
+        senders.expect(rules.max_absence_ms.keys().cloned().collect());
         let query = objects.cluster.query.clone();
         let scenario = Arc::clone(&objects.scenario);
         Self {
@@ -90,7 +90,7 @@ impl AgentService {
             started_ms: now_ms(),
             interrupted_ms: AtomicI64::new(0),
             was_planned: AtomicBool::new(false),
-            silences: Mutex::default(),
+            absences: Mutex::default(),
             roster: Mutex::default(),
             few_replicas: Mutex::default(),
         }
@@ -125,7 +125,7 @@ impl AgentService {
             parts,
             partitions,
             &self.rules,
-            &self.silences.lock(),
+            &self.absences.lock(),
             now_ms(),
         );
         self.keep_roster(list.roster.clone(), &known_before);
@@ -139,7 +139,7 @@ impl AgentService {
         let was_planned = self.was_planned.swap(is_planned, Ordering::Relaxed);
         if is_planned || was_planned {
             let now_ms = now_ms();
-            self.silences.lock().restart(now_ms);
+            self.absences.lock().restart(now_ms);
             self.interrupted_ms.store(now_ms, Ordering::Relaxed);
         }
     }
@@ -155,7 +155,7 @@ impl AgentService {
 
     /// What this instance knows.
     pub(crate) async fn of_instance(&self, only_expected: bool) -> ObjectResult<InstanceAgents> {
-        let (query, expected) = (&self.objects.cluster.query, &self.rules.max_silence_ms);
+        let (query, expected) = (&self.objects.cluster.query, &self.rules.max_absence_ms);
         if !only_expected || !expected.is_empty() {
             self.counter.refresh().await;
         } else {
@@ -184,9 +184,9 @@ impl AgentService {
         }
         known.add_activity(&self.activity.agents(), now_ms);
         self.senders.add_to(&mut known, now_ms);
-        for (agent_id, silence) in self.silences.lock().to_stored(now_ms) {
+        for (agent_id, absence) in self.absences.lock().to_stored(now_ms) {
             let agent = known.agent(&agent_id);
-            agent.last_heard_ms = agent.last_heard_ms.max(silence.last_heard_ms);
+            agent.last_heard_ms = agent.last_heard_ms.max(absence.last_heard_ms);
         }
         known.set_alerting(facts);
         if only_expected {

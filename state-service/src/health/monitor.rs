@@ -27,7 +27,7 @@ pub(crate) async fn run(service: Arc<AgentService>) {
     loop {
         let previous_ms = std::mem::replace(&mut checked_ms, now_ms());
         note_interruption(&service, previous_ms, checked_ms);
-        if !service.rules.max_silence_ms.is_empty() {
+        if !service.rules.max_absence_ms.is_empty() {
             watch_expected(&service, &mut raised).await;
         }
         tokio::time::sleep(INTERVAL).await;
@@ -38,11 +38,11 @@ pub(crate) async fn run(service: Arc<AgentService>) {
 fn note_interruption(service: &AgentService, previous_ms: i64, now_ms: i64) {
     let query = &service.objects.cluster.query;
     if !query.is_connected() {
-        service.silences.lock().outage(previous_ms, now_ms);
+        service.absences.lock().outage(previous_ms, now_ms);
     }
     // A clock that is set back counts too, so that no interruption stays in the future.
     let was_paused = (now_ms - previous_ms).abs() > MAX_PAUSE_MS;
-    service.silences.lock().rewind(now_ms);
+    service.absences.lock().rewind(now_ms);
     if was_paused || !query.is_connected() || query.view().borrow().not_ready.is_some() {
         service.interrupted_ms.store(now_ms, Ordering::Relaxed);
     }
@@ -53,7 +53,7 @@ async fn watch_expected(service: &AgentService, raised: &mut Raised) {
     for agent in agents.iter().filter(|one| one.max_silence_ms.is_some()) {
         if let Some(at_ms) = agent.last_heard_ms {
             service
-                .silences
+                .absences
                 .lock()
                 .heard(&agent.agent_id, at_ms.min(now_ms()));
         }

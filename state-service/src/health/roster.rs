@@ -13,9 +13,9 @@ use std::{
 use common::process::recent::MAX_NAMES;
 use serde::{Deserialize, Serialize};
 
-/// A steady agent is silent when it has missed this many reports, and has said nothing for [`MIN_SILENCE_MS`].
+/// A steady agent is silent when it has missed this many reports, and has said nothing for [`MIN_ABSENCE_MS`].
 const MISSED_REPORTS: i64 = 3;
-const MIN_SILENCE_MS: i64 = 60_000;
+const MIN_ABSENCE_MS: i64 = 60_000;
 /// An agent that is not expected is forgotten when none of its reports has counted for this time.
 const KEPT_FOR_MS: i64 = 24 * 3_600_000;
 /// Maximum number of agents in the checkpoint. That is far more than an alarm needs.
@@ -41,7 +41,7 @@ pub(super) struct RosterEntry {
 /// What `--expect-agent` says about an agent.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Expectation {
-    pub(super) max_silence_ms: i64,
+    pub(super) max_absence_ms: i64,
     /// Unlike [`RosterEntry::counted_ms`], this includes heartbeats.
     pub(super) heard_ms: Option<i64>,
     /// `None` while that is not known.
@@ -75,28 +75,28 @@ impl RosterEntry {
         self.silent_at_ms > self.counted_ms
     }
 
-    /// The longest silence that fits the agent's pace. `None` unless it is steady.
-    pub(super) fn max_silence_ms(self) -> Option<i64> {
+    /// The longest absence that fits the agent's pace. `None` unless it is steady.
+    pub(super) fn max_absence_ms(self) -> Option<i64> {
         let missed_ms = self.pace_ms?.saturating_mul(MISSED_REPORTS);
-        Some(missed_ms.max(MIN_SILENCE_MS))
+        Some(missed_ms.max(MIN_ABSENCE_MS))
     }
 
     /// Has a steady agent missed several reports?
     fn is_overdue(self, listening: &Range<i64>, now_ms: i64) -> bool {
-        let Some((limit_ms, counted_ms)) = self.max_silence_ms().zip(self.counted_ms) else {
+        let Some((limit_ms, counted_ms)) = self.max_absence_ms().zip(self.counted_ms) else {
             return false;
         };
-        let silence = if self.was_silent() {
+        let absence = if self.was_silent() {
             counted_ms..now_ms
         } else {
             listening.start.max(counted_ms)..listening.end
         };
-        silence.end.saturating_sub(silence.start) > limit_ms
+        absence.end.saturating_sub(absence.start) > limit_ms
     }
 
     /// Has an expected agent said nothing for too long, or only sent reports that were lost?
     fn fails(self, expected: &Expectation, now_ms: i64) -> bool {
-        let limit_ms = expected.max_silence_ms;
+        let limit_ms = expected.max_absence_ms;
         let was_silent = self.silent_at_ms > expected.heard_ms;
         let loses_all = self.lost_ms.is_some_and(|(first_ms, last_ms)| {
             last_ms - first_ms > limit_ms && (now_ms - last_ms).abs() <= limit_ms

@@ -17,11 +17,11 @@ const MINUTE: i64 = 60_000;
 const FRESHNESS_MS: i64 = 60_000;
 const AGENTS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
-fn rules(agents: &[&str], max_silence_ms: i64) -> AgentRules {
+fn rules(agents: &[&str], max_absence_ms: i64) -> AgentRules {
     AgentRules {
-        max_silence_ms: agents
+        max_absence_ms: agents
             .iter()
-            .map(|id| ((*id).to_owned(), max_silence_ms))
+            .map(|id| ((*id).to_owned(), max_absence_ms))
             .collect(),
         disagrees_at: 5,
         agents_needed: None,
@@ -94,7 +94,7 @@ fn a_fleet_with_two_faults(seed: u64) {
             vec![Some(known)],
             1,
             &rules,
-            &AgentSilences::default(),
+            &AgentAbsences::default(),
             now_ms,
         )
         .agents
@@ -182,7 +182,7 @@ fn the_announced_end_of_a_check_is_no_sign_of_life() {
 }
 
 #[test]
-fn silence_is_claimed_only_if_the_instances_could_have_heard_the_agent() {
+fn absence_is_claimed_only_if_the_instances_could_have_heard_the_agent() {
     // How many minutes ago the agent was heard, the instances started, and processing was interrupted. The limit is 5.
     let cases = [
         (Some(5), 60, 60, true, Some(false)),
@@ -204,7 +204,7 @@ fn silence_is_claimed_only_if_the_instances_could_have_heard_the_agent() {
             vec![Some(known), other],
             1,
             &rules(&["a"], 5 * MINUTE),
-            &AgentSilences::default(),
+            &AgentAbsences::default(),
             T0,
         );
         assert_eq!(
@@ -216,7 +216,7 @@ fn silence_is_claimed_only_if_the_instances_could_have_heard_the_agent() {
 }
 
 #[test]
-fn silence_is_judged_by_the_time_of_the_slowest_partition() {
+fn absence_is_judged_by_the_time_of_the_slowest_partition() {
     // How many minutes ago the agent was heard, and how many a partition is behind. The limit is 5.
     for case @ (heard, behind, expected) in [
         (10, Some(0), Some(true)),
@@ -233,7 +233,7 @@ fn silence_is_judged_by_the_time_of_the_slowest_partition() {
             parts.into(),
             0,
             &rules(&["a"], 5 * MINUTE),
-            &AgentSilences::default(),
+            &AgentAbsences::default(),
             T0,
         );
         assert_eq!(list.agents[0].silent, expected, "{case:?}");
@@ -246,12 +246,12 @@ fn silence_is_judged_by_the_time_of_the_slowest_partition() {
 }
 
 #[test]
-fn an_outage_neither_counts_as_silence_nor_starts_it_anew() {
+fn an_outage_neither_counts_as_absence_nor_starts_it_anew() {
     let (rules, at) = (rules(&["a"], 60 * MINUTE), |minute: i64| {
         T0 + minute * MINUTE
     });
     let resume =
-        |stored, minute| AgentSilences::resume(rules.max_silence_ms.keys(), &stored, at(minute));
+        |stored, minute| AgentAbsences::resume(rules.max_absence_ms.keys(), &stored, at(minute));
     // The minute at which the agent is heard, the outage, and the first minute at which the agent is silent.
     for case @ (heard, from, until, expected) in [
         (Some(10), 50, 51, 72),
@@ -265,12 +265,12 @@ fn an_outage_neither_counts_as_silence_nor_starts_it_anew() {
         }
         let restarted = resume(running.to_stored(at(from)), until);
         running.outage(at(from), at(until));
-        for (silences, started_ms, interrupted_ms) in
+        for (absences, started_ms, interrupted_ms) in
             [(running, T0, at(until)), (restarted, at(until), 0)]
         {
             let first = (until..1_000).find(|minute| {
                 let known = InstanceAgents::new(started_ms, interrupted_ms, at(*minute));
-                let list = AgentList::of(vec![Some(known)], 0, &rules, &silences, at(*minute));
+                let list = AgentList::of(vec![Some(known)], 0, &rules, &absences, at(*minute));
                 list.agents[0].silent == Some(true)
             });
             assert_eq!(first, Some(expected), "{case:?}");
@@ -292,16 +292,16 @@ fn an_agent_gets_its_full_limit_after_planned_work_of_at_most_12_hours() {
             starts_at_ms: T0 + 50 * MINUTE,
             expires_at_ms: T0 + work_ends * MINUTE,
         };
-        let mut silences = AgentSilences::resume(rules.max_silence_ms.keys(), &BTreeMap::new(), T0);
+        let mut absences = AgentAbsences::resume(rules.max_absence_ms.keys(), &BTreeMap::new(), T0);
         let first = (0..1_000).find(|minute| {
             let now_ms = T0 + minute * MINUTE;
             let mut facts = AlertingFacts::default();
             facts.add_silences(&[work.clone()].into_iter().collect(), now_ms);
             let mut known = InstanceAgents::new(T0, 0, now_ms);
             known.set_alerting(facts);
-            let list = AgentList::of(vec![Some(known)], 0, &rules, &silences, now_ms);
+            let list = AgentList::of(vec![Some(known)], 0, &rules, &absences, now_ms);
             if list.is_planned {
-                silences.restart(now_ms);
+                absences.restart(now_ms);
             }
             list.agents[0].silent == Some(true)
         });
@@ -325,7 +325,7 @@ fn a_muted_agent_needs_no_attention_and_an_incomplete_mute_is_shown() {
         vec![Some(known)],
         2,
         &rules(&["a"], 1_000),
-        &AgentSilences::default(),
+        &AgentAbsences::default(),
         T0,
     );
     let agent = serde_json::to_value(&list.agents[0]).unwrap();

@@ -212,7 +212,7 @@ impl<S: Scenario> Config<S> {
         let expected = self.expected_agents.iter();
         AgentRules {
             agents_needed: None,
-            max_silence_ms: expected
+            max_absence_ms: expected
                 .map(|(id, limit)| (id.clone(), as_ms(*limit)))
                 .collect(),
             disagrees_at: self.disagrees_at,

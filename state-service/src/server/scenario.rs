@@ -110,7 +110,7 @@ async fn prepare(
     }
     let source = FoundSources::wait_for(settings.sources, host, &registry).await?;
 
-    let expected_agents = settings.api.agent_rules.max_silence_ms.keys().cloned();
+    let expected_agents = settings.api.agent_rules.max_absence_ms.keys().cloned();
     let shared = SharedParts {
         late: Arc::default(),
         activity: Arc::new(AgentActivity::new(expected_agents.collect())),

@@ -10,7 +10,7 @@ const incident = (more) => ({
   id: "1", object_id: "shop", verdict: "UNDER_ATTACK", phase: "OVER", began_ms: 100, ended_ms: 900, pauses: [], peak: { rate: 5 }, ...more,
 });
 
-test("a line has the first reports, the alarm, its pauses and the silence of the agents", () => {
+test("a line has the first reports, the alarm, its pauses and the absence of the agents", () => {
   const pauses = [{ from_ms: 200, until_ms: 300 }];
   const open = incident({ first_report: { at_ms: 50 }, pauses, phase: "AGENTS_SILENT", phase_since_ms: 400, ended_ms: null });
   assert.equal(parts(open, 500).join(" "), "pause,50,500 alarm,100,200 alarm,300,400 unsure,400,500");

@@ -45,7 +45,7 @@ test("a new connection continues at the last event, unless the service says that
   assert.deepEqual(streams.map(({ url }) => url.includes("last_event_id=7")), [false, true, true, false]);
 });
 
-test("after a long silence, a new snapshot removes the attacks that have ended", async () => {
+test("after a long time without events, a new snapshot removes the attacks that have ended", async () => {
   const watch = follow();
   ["ended", "lasting"].forEach(attack);
   send("live");

@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_begins_after_the_timeout_and_the_lease() {
+    fn absence_begins_after_the_timeout_and_the_lease() {
         for (suspected_after, expected_ms) in
             [(SUSPECTED_AFTER, 4_001), (MAX_SUSPECTED_AFTER, 5_601)]
         {

@@ -563,7 +563,7 @@ impl<S: Scenario> Object<S> {
     /// The decision without any fresh votes, if the scenario has no verdict for that. It is never a tie.
     #[cold]
     fn without_votes(&self, scenario: &S) -> Decision<S::Verdict> {
-        // The trouble may be the reason for the agents' silence.
+        // The trouble may be the reason for the agents' absence.
         if !scenario.is_normal_without_votes()
             || self
                 .incident
@@ -666,7 +666,7 @@ impl<S: Scenario> Object<S> {
             why = Some(why.map_or_else(String::new, |why| why + "; ") + &events);
         }
         if verdict.is_none()
-            && let Some(silence) = self.describe_silence()
+            && let Some(silence) = self.describe_absence()
         {
             why = Some(why.map_or_else(String::new, |why| why + "; ") + &silence);
         }

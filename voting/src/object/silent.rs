@@ -1,4 +1,4 @@
-//! Silence is no all-clear. An agent may fall silent because of the very trouble that it has reported.
+//! Absence is no all-clear. An agent may fall silent because of the very trouble that it has reported.
 //!
 //! Its expired vote never counts, so it raises no alarm. But while another agent still reports the trouble, the remaining votes
 //! do not make the object normal either, unless they would have done so beside the expired one.
@@ -19,7 +19,7 @@ use crate::{
 pub const SILENT_AGENTS: &str = "no longer reporting";
 
 impl<S: Scenario> Object<S> {
-    /// Withholds a normal verdict that only the silence of agents has caused.
+    /// Suppresses a normal verdict that only the absence of agents has caused.
     #[inline(always)]
     pub(super) fn unless_agents_are_missed(
         &self,
@@ -57,7 +57,7 @@ impl<S: Scenario> Object<S> {
             (str::from_utf8(vote.agent).unwrap_or_default(), check)
         });
         let silent = silent.collect_vec();
-        if silent.is_empty() || self.is_silence_normal(scenario, now_ms) {
+        if silent.is_empty() || self.is_absence_normal(scenario, now_ms) {
             return false;
         }
         let repeated = silent.iter().map(|(agent_id, check)| (*agent_id, check));
@@ -67,8 +67,8 @@ impl<S: Scenario> Object<S> {
         )
     }
 
-    /// Do the rules take silence for an all-clear, as with `--quorum 0`?
-    fn is_silence_normal(&self, scenario: Judge<'_, S>, now_ms: i64) -> bool {
+    /// Do the rules take absence for an all-clear, as with `--quorum 0`?
+    fn is_absence_normal(&self, scenario: Judge<'_, S>, now_ms: i64) -> bool {
         let empty = Self::default();
         matches!(
             scenario.decide_case(&empty.case(scenario, now_ms)),
@@ -96,7 +96,7 @@ impl<S: Scenario> Object<S> {
 
     /// Names the [silent witnesses](Self::silent_witnesses), if there are any.
     #[cold]
-    pub(super) fn describe_silence(&self) -> Option<String> {
+    pub(super) fn describe_absence(&self) -> Option<String> {
         let mut agent_ids = self
             .silent_witnesses()
             .map(|vote| String::from_utf8_lossy(vote.agent));

@@ -18,8 +18,8 @@ const MAX_NAMED: usize = 5;
 pub struct VoterRules {
     /// The fewest agents that can raise an alarm.
     pub needed: usize,
-    /// The expected agents, each with its longest silence in ms.
-    pub max_silence_ms: BTreeMap<String, i64>,
+    /// The expected agents, each with its longest absence in ms.
+    pub max_absence_ms: BTreeMap<String, i64>,
     /// A muted agent is not missed.
     pub mutes: Mutes,
 }
@@ -119,8 +119,8 @@ fn loss<'o, S: Scenario>(
 
 /// From when the agent of a steady, expired vote counts as having stopped.
 fn stopped_at_ms(vote: &StoredVote<'_>, agent_id: &str, rules: &VoterRules) -> Option<i64> {
-    let by_pace_ms = vote.pace.max_silence_ms().filter(|_| !vote.counted)?;
-    let allowed_ms = rules.max_silence_ms.get(agent_id).copied().unwrap_or(0);
+    let by_pace_ms = vote.pace.max_absence_ms().filter(|_| !vote.counted)?;
+    let allowed_ms = rules.max_absence_ms.get(agent_id).copied().unwrap_or(0);
     Some(
         vote.observed_at_ms
             .saturating_add(by_pace_ms.max(allowed_ms)),

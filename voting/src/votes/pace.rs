@@ -1,6 +1,6 @@
 //! The pace at which an agent repeats its vote about one object. This code is pure.
 //!
-//! An agent that keeps saying that an object is normal is a prober, so its silence means that it has stopped looking. Only
+//! An agent that keeps saying that an object is normal is a prober, so its absence means that it has stopped looking. Only
 //! normal votes teach a pace: a sensor that repeats a finding may rightly say nothing afterwards.
 
 use serde::{Deserialize, Serialize};
@@ -46,9 +46,9 @@ impl VotePace {
         *self == Self::NONE
     }
 
-    /// After how long a silence the agent has stopped repeating the vote, in ms. `None` unless the vote is steady.
+    /// After how long an absence the agent has stopped repeating the vote, in ms. `None` unless the vote is steady.
     #[inline(always)]
-    pub(crate) fn max_silence_ms(self) -> Option<i64> {
+    pub(crate) fn max_absence_ms(self) -> Option<i64> {
         (self.steps() == STEADY_STEPS)
             .then(|| i64::from(MISSED_REPEATS * self.interval_s()) * 1_000)
     }
@@ -56,7 +56,7 @@ impl VotePace {
     /// How long the vote counts, in ms.
     #[inline(always)]
     pub(crate) fn lifetime_ms(self, freshness_ms: i64) -> i64 {
-        self.max_silence_ms()
+        self.max_absence_ms()
             .map_or(freshness_ms, |ms| ms.min(freshness_ms))
     }
 
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     /// The longest silence in s after reports at these intervals. A negative interval leads to a report of trouble.
-    fn max_silence_s(intervals: &[i64]) -> Option<i64> {
+    fn max_absence_s(intervals: &[i64]) -> Option<i64> {
         let (mut pace, mut old_ms, mut was_normal) = (VotePace::NONE, 1_700_000_000_000, true);
         for interval in intervals {
             let (new_ms, is_normal) = (old_ms + interval.abs() * 1_000, *interval > 0);
@@ -129,7 +129,7 @@ mod tests {
             );
             (pace, old_ms, was_normal) = (next, new_ms, is_normal);
         }
-        pace.max_silence_ms().map(|ms| ms / 1_000)
+        pace.max_absence_ms().map(|ms| ms / 1_000)
     }
 
     #[test]
@@ -157,7 +157,7 @@ mod tests {
             ("a probe that times out", steady(&[-70, -70]), Some(210)),
             ("trouble after a pause", steady(&[-600]), None),
         ] {
-            assert_eq!(max_silence_s(&intervals), expected, "{case}");
+            assert_eq!(max_absence_s(&intervals), expected, "{case}");
         }
     }
 }

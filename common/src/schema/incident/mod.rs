@@ -108,7 +108,7 @@ impl Incident {
             (_, IncidentInput::SetToNormal) => Phase::SetToNormal,
             // Agents that have said "normal" may fall silent.
             (_, IncidentInput::Normal) | (Phase::Calm, _) => Phase::Calm,
-            // Only an operator has raised the alarm, so the agents' silence has nothing to do with it.
+            // Only an operator has raised the alarm, so the agents' absence has nothing to do with it.
             _ if self.agents.is_empty() => Phase::Calm,
             (_, IncidentInput::NormalByExpiry) => Phase::Fading,
             (_, IncidentInput::Tied) => Phase::AgentsTied,

@@ -104,7 +104,7 @@ fn each_change_is_published_with_the_same_verdict() {
             ],
         ),
         (
-            "an acknowledgement outlives the silence of the agents",
+            "an acknowledgement outlives the absence of the agents",
             &[Acknowledge(None), Wait(100 * FRESHNESS_MS)],
             &[
                 Some((ATTACK, by, true, false)),

@@ -1,4 +1,4 @@
-//! Silence is no vote: steady votes and alerts expire with their senders, and an incident outlives them.
+//! Absence is no vote: steady votes and alerts expire with their senders, and an incident outlives them.
 
 use std::time::Duration;
 
@@ -265,7 +265,7 @@ fn only_a_steady_agent_that_must_report_is_missed() {
     site.probe("ab", Clear, 2 * MINUTE);
     site.probe("a", Clear, 4 * MINUTE);
     assert_eq!(site.lost_voters(&rules).count, 1);
-    rules.max_silence_ms.insert("b".to_owned(), 5 * MINUTE);
+    rules.max_absence_ms.insert("b".to_owned(), 5 * MINUTE);
     assert_eq!(
         site.lost_voters(&rules).count,
         0,

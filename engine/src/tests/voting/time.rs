@@ -1,4 +1,4 @@
-//! Time comes from the log, and an outage of ours is not the agents' silence.
+//! Time comes from the log, and an outage of ours is not the agents' absence.
 
 use crate::{
     scenario::{Case, Decision, Histogram, Opinion, Scenario, majority},

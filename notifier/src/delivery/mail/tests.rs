@@ -409,7 +409,7 @@ fn ends_are_told_even_if_the_mail_has_no_room_to_describe_them() {
 }
 
 #[test]
-fn an_attack_that_has_silenced_the_agents_is_named() {
+fn an_attack_that_has_stopped_the_agents_is_named() {
     let mut notice = notice(vec![silent()]);
     notice.items[0].lost_alarm = Some("UNDER_ATTACK".to_owned());
     let mail = writer().write(&notice, &to()).unwrap();

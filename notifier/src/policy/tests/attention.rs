@@ -224,7 +224,7 @@ fn the_end_of_an_acknowledgement_begins_the_time_of_a_reminder() {
 }
 
 #[test]
-fn an_attack_that_silences_the_agents_is_still_escalated() {
+fn an_attack_that_stops_the_agents_is_still_escalated() {
     let mut world = World::new(ESCALATION);
     world.verdict("shop", "UNDER_ATTACK");
     world.until(300);

@@ -196,7 +196,7 @@ fn a_route_for_ends_is_told_of_the_last_one() {
     assert_eq!(world.log, ["690 ops: CLEAR shop"]);
 }
 
-/// Between the attack and the silence of the agents, the object is normal for a moment, because severities fade.
+/// Between the attack and the absence of the agents, the object is normal for a moment, because severities fade.
 #[test]
 fn an_attack_whose_agents_fall_silent_slowly_is_escalated() {
     let mut world = World::new(ESCALATION);

@@ -75,7 +75,7 @@ impl World {
         );
     }
 
-    /// Expects each agent, with a longest silence of 5 minutes.
+    /// Expects each agent, with a longest absence of 5 minutes.
     fn expect(&mut self, agents: &str, is_silent: Option<bool>) {
         for id in agents.split_whitespace() {
             self.list(
@@ -271,7 +271,7 @@ fn a_mute_ends_no_outage() {
 }
 
 #[test]
-fn the_time_without_a_service_is_no_silence_but_a_restart_forgets_no_agent() {
+fn the_time_without_a_service_is_no_absence_but_a_restart_forgets_no_agent() {
     let mut world = World::default();
     world.count("A B", 0);
     world.status(1);

@@ -113,7 +113,7 @@ impl Voters {
         let gone = self.last_gone(needed - self.reliable.len(), roster);
         let limits = gone
             .iter()
-            .map(|agent_id| roster.get(agent_id).max_silence_ms());
+            .map(|agent_id| roster.get(agent_id).max_absence_ms());
         let since_ms = application.now_ms - limits.max()??;
 
         // After a rollout under new names, the successors need time to become steady.
@@ -164,7 +164,7 @@ impl Voters {
 
 fn expectation(agent: &Agent) -> Option<(&str, Expectation)> {
     let expectation = Expectation {
-        max_silence_ms: agent.max_silence_ms?,
+        max_absence_ms: agent.max_silence_ms?,
         heard_ms: agent.last_heard_ms,
         is_silent: agent.silent,
     };
@@ -192,7 +192,7 @@ fn name_missing(agent_ids: &[&String], application: &Application<'_>) -> String 
 fn expect_flag<'a>(agent_ids: impl Iterator<Item = &'a String>, roster: &Roster) -> String {
     let mut pairs = Vec::new();
     for agent_id in agent_ids.take(MAX_NAMED) {
-        let limit_ms = roster.get(agent_id).max_silence_ms().unwrap_or_default();
+        let limit_ms = roster.get(agent_id).max_absence_ms().unwrap_or_default();
         let minutes = limit_ms.unsigned_abs().div_ceil(60_000);
         pairs.push(format!("{agent_id}={minutes}m"));
     }

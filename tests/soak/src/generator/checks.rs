@@ -11,7 +11,7 @@ use super::Shape;
 const PLAIN: &str = "site";
 /// Agents have several checks. Some say how long a report holds, but their attacks end only by another report.
 const CHECKS: &str = "checks";
-/// Like [`CHECKS`], but incidents also end by `valid_until_ms`. These objects get a new id after each silence.
+/// Like [`CHECKS`], but incidents also end by `valid_until_ms`. These objects get a new id after each pause.
 pub(super) const ENDS: &str = "ends";
 /// So many agents report that the service must remove expired votes. Some of them have checks.
 pub(super) const CROWD: &str = "crowd";

@@ -72,7 +72,7 @@ struct Site {
     attacked: bool,
     /// Agents do not report about the object until this time, so that its votes expire.
     silent_until_ms: i64,
-    /// From the end of the silence until this time, agents report about the object. Then the next silence begins.
+    /// From the end of the pause until this time, agents report about the object. Then the next pause begins.
     active_until_ms: i64,
 }
 

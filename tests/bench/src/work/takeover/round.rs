@@ -122,7 +122,7 @@ async fn tell(
         variant: variant.name.clone(),
         fault,
         objects,
-        reads_ms: seen.longest_silence_ms(0.0, measured_to),
+        reads_ms: seen.longest_gap_ms(0.0, measured_to),
         writes_ms: seen.longest_write_ms(-200.0, measured_to - 1_000.0),
         stale: seen.stale(0.0),
         ready_ms,

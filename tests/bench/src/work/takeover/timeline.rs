@@ -38,7 +38,7 @@ impl Timeline {
     /// The longest time without an answer from any instance. It begins with the last answer before `from_ms`, and ends
     /// at `to_ms`.
     #[must_use]
-    pub fn longest_silence_ms(&self, from_ms: f64, to_ms: f64) -> f64 {
+    pub fn longest_gap_ms(&self, from_ms: f64, to_ms: f64) -> f64 {
         let mut answers: Vec<f64> = self.reads.iter().map(|read| read.answered_ms).collect();
         answers.sort_by(f64::total_cmp);
         let mut last = answers.iter().copied().rfind(|at| *at <= from_ms);
@@ -92,8 +92,8 @@ impl Timeline {
     #[must_use]
     pub fn is_well(&self, now_ms: f64) -> bool {
         const LOOK_BACK_MS: f64 = 1_500.0;
-        const SILENCE_MS: f64 = 500.0;
-        let answered = self.longest_silence_ms(now_ms - LOOK_BACK_MS, now_ms) < SILENCE_MS;
+        const GAP_MS: f64 = 500.0;
+        let answered = self.longest_gap_ms(now_ms - LOOK_BACK_MS, now_ms) < GAP_MS;
         let older = self
             .writes
             .iter()
@@ -136,18 +136,18 @@ mod tests {
     }
 
     #[test]
-    fn silence_counts_from_the_last_answer() {
+    fn a_gap_counts_from_the_last_answer() {
         let seen = timeline();
-        for (from, to, silence) in [
+        for (from, to, gap) in [
             (0.0, 1_000.0, 905.0),
             (0.0, 500.0, 505.0),
             (950.0, 980.0, 20.0),
             (950.0, 2_000.0, 1_030.0),
         ] {
-            let found = seen.longest_silence_ms(from, to);
+            let found = seen.longest_gap_ms(from, to);
             assert!(
-                (found - silence).abs() < 1e-9,
-                "{from} to {to}: {found}, not {silence}"
+                (found - gap).abs() < 1e-9,
+                "{from} to {to}: {found}, not {gap}"
             );
         }
     }
