@@ -17,7 +17,7 @@ metrics! {
         "Records read from the source topic";
     RECORDS_PROCESSED = Counter "shared_state_records_processed_total",
         "Records of the source topic whose results are committed";
-    SOURCE_LAG = Gauge "shared_state_source_lag_records",
+    INPUT_LAG = Gauge "shared_state_source_lag_records",
         "Records of a source partition that its task has not processed yet, by partition";
     DELETED_RECORDS = Counter "shared_state_deleted_records_total",
         "Records that the retention of the source topic deleted before they were read";

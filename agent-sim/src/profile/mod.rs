@@ -183,12 +183,12 @@ impl Role {
 
 /// What a field contains.
 #[derive(Debug, Clone, PartialEq)]
-enum Source {
+enum Filler {
     Role(Role),
     Value { calm: Behaviour, wave: Behaviour },
 }
 
-impl Source {
+impl Filler {
     /// Parses the setting of a field. Returns all mistakes.
     fn parse(field: &Field, value: &Value) -> Result<Self, Vec<String>> {
         let (calm, wave) = match (value.get("calm"), value.get("wave")) {
@@ -228,7 +228,7 @@ pub struct Profile {
     /// The settings that this profile was made from, with those that were derived.
     pub settings: Settings,
     /// For each field of the schema, what it contains.
-    sources: Vec<Source>,
+    fillers: Vec<Filler>,
     /// Place of the field with the object id.
     pub(crate) object: usize,
     /// Place of the field with the time of observation.
@@ -247,13 +247,13 @@ impl Profile {
     pub fn new(schema: Schema, mut settings: Settings) -> Result<Self, Vec<String>> {
         settings.complete(&schema);
         let mut errors = Vec::new();
-        let mut sources: Vec<Option<Source>> = vec![None; schema.fields.len()];
+        let mut fillers: Vec<Option<Filler>> = vec![None; schema.fields.len()];
         for (key, value) in &settings.roles {
             match Role::parse(key, value, &schema) {
-                Ok((_, place)) if sources[place].is_some() => {
+                Ok((_, place)) if fillers[place].is_some() => {
                     errors.push(format!("{key}: {value} is named twice"));
                 }
-                Ok((role, place)) => sources[place] = Some(Source::Role(role)),
+                Ok((role, place)) => fillers[place] = Some(Filler::Role(role)),
                 Err(why) => errors.push(format!("{key}: {why}")),
             }
         }
@@ -263,15 +263,15 @@ impl Profile {
                 errors.push(format!("{name}: unknown field; a report has {names}"));
                 continue;
             };
-            if let Some(Source::Role(role)) = sources[place] {
+            if let Some(Filler::Role(role)) = fillers[place] {
                 let role = role.key();
                 errors.push(format!(
                     "{name}: remove it from [fields], or remove `{role}`"
                 ));
                 continue;
             }
-            match Source::parse(&schema.fields[place], value) {
-                Ok(source) => sources[place] = Some(source),
+            match Filler::parse(&schema.fields[place], value) {
+                Ok(filler) => fillers[place] = Some(filler),
                 Err(all) => errors.extend(all.iter().map(|why| format!("{name}: {why}"))),
             }
         }
@@ -292,19 +292,19 @@ impl Profile {
             ));
         }
         let place = |role| {
-            sources
+            fillers
                 .iter()
-                .position(|source| *source == Some(Source::Role(role)))
+                .position(|filler| *filler == Some(Filler::Role(role)))
         };
         let places = place(Role::Object).zip(place(Role::Time));
         let places = places.zip(place(Role::Agent));
         let has_sequence = place(Role::Sequence).is_some();
-        let sources: Option<Vec<Source>> = sources.into_iter().collect();
-        match (places, sources) {
-            (Some(((object, time), agent)), Some(sources)) if errors.is_empty() => Ok(Self {
+        let fillers: Option<Vec<Filler>> = fillers.into_iter().collect();
+        match (places, fillers) {
+            (Some(((object, time), agent)), Some(fillers)) if errors.is_empty() => Ok(Self {
                 schema,
                 settings,
-                sources,
+                fillers,
                 object,
                 time,
                 agent,
@@ -326,15 +326,15 @@ impl Profile {
     ) -> Record {
         let number = seen.sequence.wrapping_sub(first_sequence);
         let mut dice = Dice::new(seed, &seen, number);
-        let value = |source: &Source| -> Value {
-            match source {
-                Source::Role(Role::Object) => mem::take(&mut seen.object_id).into(),
-                Source::Role(Role::Agent) => mem::take(&mut seen.agent_id).into(),
-                Source::Role(Role::Time) => seen.observed_at_ms.into(),
-                Source::Role(Role::Sequence) => seen.sequence.into(),
-                Source::Role(Role::AttackKind) => seen.attack_kind.take().into(),
-                Source::Role(Role::Rate) => seen.rate.into(),
-                Source::Value { calm, wave } => {
+        let value = |filler: &Filler| -> Value {
+            match filler {
+                Filler::Role(Role::Object) => mem::take(&mut seen.object_id).into(),
+                Filler::Role(Role::Agent) => mem::take(&mut seen.agent_id).into(),
+                Filler::Role(Role::Time) => seen.observed_at_ms.into(),
+                Filler::Role(Role::Sequence) => seen.sequence.into(),
+                Filler::Role(Role::AttackKind) => seen.attack_kind.take().into(),
+                Filler::Role(Role::Rate) => seen.rate.into(),
+                Filler::Value { calm, wave } => {
                     if seen.sees_trouble {
                         wave.value(&mut dice)
                     } else {
@@ -343,7 +343,7 @@ impl Profile {
                 }
             }
         };
-        let values = self.sources.iter().map(value).collect();
+        let values = self.fillers.iter().map(value).collect();
         Record::new(Arc::clone(self), values)
     }
 }

@@ -33,8 +33,8 @@ pub fn split(value: &[u8]) -> Result<(u32, &[u8]), WireError> {
 
 /// The header in which Confluent's serializers can name the schema. The value is then only the Avro datum.
 pub const SCHEMA_HEADER: &str = "__value_schema_id";
-/// The name under which a dead letter keeps the [`SCHEMA_HEADER`] of its source record.
-pub const SOURCE_SCHEMA_HEADER: &str = "source.__value_schema_id";
+/// The name under which a dead letter keeps the [`SCHEMA_HEADER`] of its original record.
+pub const ORIGINAL_SCHEMA_HEADER: &str = "source.__value_schema_id";
 
 /// How a record names its schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -193,15 +193,16 @@ pub(super) fn supply_tokens(client: &Client<impl ClientContext>) -> KafkaResult<
     }
 }
 
-/// Answers librdkafka's request for a token. `source` is the setting `sasl.oauthbearer.config`.
+/// Answers librdkafka's request for a token. `provider` is the setting `sasl.oauthbearer.config`.
 unsafe extern "C" fn give_token(
     client: *mut rdsys::rd_kafka_t,
-    source: *const c_char,
+    provider: *const c_char,
     _: *mut c_void,
 ) {
     // SAFETY: librdkafka passes a live client and its setting, and copies the reason.
     unsafe {
-        if let Err(why) = token::current(&text(source)).and_then(|token| set_token(client, &token))
+        if let Err(why) =
+            token::current(&text(provider)).and_then(|token| set_token(client, &token))
         {
             rdsys::rd_kafka_oauthbearer_set_token_failure(client, c_text(&why).as_ptr());
         }

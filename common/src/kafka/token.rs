@@ -1,6 +1,6 @@
 //! Tokens for the login `OAUTHBEARER`, from a file or a command.
 //!
-//! All clients of a process share the token of a source. The next token is read in the background, so a new client does
+//! All clients of a process share the token of a provider. The next token is read in the background, so a new client does
 //! not wait for a slow command. No message contains a token.
 
 use std::{collections::BTreeMap, process::Stdio, thread, time::Duration};
@@ -13,23 +13,23 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use super::connection_errors::{self, ConnectStep};
 use crate::process::{text, time::now_ms};
 
-/// The setting that names the source. librdkafka leaves its meaning to the program.
+/// The setting that names the provider. librdkafka leaves its meaning to the program.
 const SETTING: &str = "sasl.oauthbearer.config";
 /// A command that takes longer is killed.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The supply of each source, by the value of [`SETTING`].
+/// The supply of each provider, by the value of [`SETTING`].
 static CACHE: Mutex<BTreeMap<String, CachedToken>> = Mutex::new(BTreeMap::new());
-/// Signals that a source was read.
+/// Signals that a provider was read.
 static WAS_READ: Condvar = Condvar::new();
 
 #[derive(Default)]
 struct CachedToken {
-    /// The last good token. It stays in use while the source fails.
+    /// The last good token. It stays in use while the provider fails.
     token: Option<Token>,
     /// Why the last reading has failed.
     failure: Option<String>,
-    /// When the source is read again, in ms since 1970.
+    /// When the provider is read again, in ms since 1970.
     due_ms: i64,
     is_reading: bool,
 }
@@ -41,7 +41,7 @@ struct Token {
 }
 
 /// Where tokens come from.
-pub enum Source {
+pub enum TokenProvider {
     /// The path of a file.
     File(String),
     /// A command line of the shell, which prints a token.
@@ -51,7 +51,7 @@ pub enum Source {
 /// Does a client with these settings get its tokens from this module?
 ///
 /// # Errors
-/// The client needs tokens and has no source, or has a source that it would not use.
+/// The client needs tokens and has no provider, or has a provider that it would not use.
 pub(super) fn is_needed(config: &ClientConfig) -> Result<bool, String> {
     let is = |key, values: &[&str]| {
         let found = config.get(key).unwrap_or_default().trim();
@@ -63,7 +63,7 @@ pub(super) fn is_needed(config: &ClientConfig) -> Result<bool, String> {
         || is("enable.sasl.oauthbearer.unsecure.jwt", &["true", "t", "1"]);
     match (
         logs_in && !is_built_in,
-        config.get(SETTING).and_then(Source::parse),
+        config.get(SETTING).and_then(TokenProvider::parse),
     ) {
         (true, None) => Err(format!(
             "sasl.mechanism=OAUTHBEARER needs a source of tokens: set {SETTING} to file:PATH or to command:COMMAND, \
@@ -77,18 +77,18 @@ pub(super) fn is_needed(config: &ClientConfig) -> Result<bool, String> {
     }
 }
 
-/// The current token of the source that `setting` names. Waits for the source only if there is no valid token, and the
-/// source has not failed the last time.
+/// The current token of the provider that `setting` names. Waits for the provider only if there is no valid token, and the
+/// provider has not failed the last time.
 pub(super) fn current(setting: &str) -> Result<String, String> {
     let mut supplies = CACHE.lock();
     loop {
         let supply = supplies.entry(setting.to_owned()).or_default();
         let now_ms = now_ms();
         if !supply.is_reading && now_ms >= supply.due_ms {
-            let source = Source::parse(setting).ok_or("no source of tokens")?;
+            let provider = TokenProvider::parse(setting).ok_or("no source of tokens")?;
             let setting = setting.to_owned();
             let reader = thread::Builder::new().name("token".into());
-            let started = reader.spawn(move || renew(setting, &source));
+            let started = reader.spawn(move || renew(setting, &provider));
             started.map_err(|error| format!("cannot start a thread: {error}"))?;
             supply.is_reading = true;
         }
@@ -100,13 +100,13 @@ pub(super) fn current(setting: &str) -> Result<String, String> {
     }
 }
 
-/// Reads `source`, and updates its supply.
-fn renew(setting: String, source: &Source) {
-    let read = source.read(&format!(" ({SETTING})"));
+/// Reads `provider`, and updates its supply.
+fn renew(setting: String, provider: &TokenProvider) {
+    let read = provider.read(&format!(" ({SETTING})"));
     let mut supplies = CACHE.lock();
     let supply = supplies.entry(setting).or_default();
     supply.is_reading = false;
-    supply.due_ms = now_ms() + source.pause_ms(read.as_ref().ok(), now_ms());
+    supply.due_ms = now_ms() + provider.pause_ms(read.as_ref().ok(), now_ms());
     match read {
         Ok(token) => (supply.token, supply.failure) = (Some(token), None),
         Err(why) => {
@@ -120,7 +120,7 @@ fn renew(setting: String, source: &Source) {
     WAS_READ.notify_all();
 }
 
-impl Source {
+impl TokenProvider {
     fn parse(setting: &str) -> Option<Self> {
         let (kind, rest) = setting.split_once(':')?;
         match (kind.trim(), rest.trim()) {
@@ -134,12 +134,12 @@ impl Source {
     /// Reads a token now, for another login than Kafka's. Blocks.
     ///
     /// # Errors
-    /// The source fails, or has no token that is still valid.
+    /// The provider fails, or has no token that is still valid.
     pub fn text(&self) -> anyhow::Result<String> {
         Ok(self.read("").map_err(anyhow::Error::msg)?.text)
     }
 
-    /// Reads a token. An error has `setting` behind the name of the source.
+    /// Reads a token. An error has `setting` behind the name of the provider.
     fn read(&self, setting: &str) -> Result<Token, String> {
         // A command line can contain a secret, so messages do not show it.
         let (name, content) = match self {
@@ -253,7 +253,7 @@ mod tests {
 
     #[test]
     fn a_command_runs_again_before_its_token_expires() {
-        let command = Source::Command(String::new());
+        let command = TokenProvider::Command(String::new());
         for (content, expected) in [
             (jwt(60.5), 30_250),
             (jwt(1.0), 1_000),
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_that_fails_says_why_and_shows_no_token() {
+    fn a_provider_that_fails_says_why_and_shows_no_token() {
         for (setting, expected) in [
             ("file:/no/such/file", "/no/such/file"),
             ("command:true", "empty"),
@@ -294,16 +294,16 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_shared_and_outlasts_a_failure_of_its_source() {
+    fn a_token_is_shared_and_outlasts_a_failure_of_its_provider() {
         // Each run of this command prints another token.
         let setting = "command:echo $$";
         let first = current(setting).unwrap();
-        renew(setting.to_owned(), &Source::Command("false".into()));
+        renew(setting.to_owned(), &TokenProvider::Command("false".into()));
         assert_eq!(current(setting), Ok(first));
     }
 
     #[test]
-    fn a_login_by_token_needs_exactly_one_source() {
+    fn a_login_by_token_needs_exactly_one_provider() {
         let (file, oidc) = ((SETTING, "file:token"), ("sasl.oauthbearer.method", "OIDC"));
         for (protocol, settings, expected) in [
             ("SASL_SSL", vec![file], Some(true)),

@@ -26,7 +26,7 @@ use streams::{
         clock::Tick,
         epoch::{Destination, Output},
         hooks::TaskProcessor,
-        intake::{MAX_RECORD_BYTES, RecordLimits, SourceRecord, TaskRecord},
+        intake::{InputRecord, MAX_RECORD_BYTES, RecordLimits, TaskRecord},
         processor::{Failure, Value},
         timers,
     },
@@ -178,7 +178,7 @@ impl<P: TaskProcessor, Kind> ProcessorDriver<P, Kind> {
     ) -> Self {
         let dead_letters = registry.remember(DEAD_LETTER, schema::DEAD_LETTER);
         let settings = TaskSettings {
-            source_topic: "reports".into(),
+            input_topic: "reports".into(),
             partitions: 1,
             limits: RecordLimits {
                 object_id_bytes: 512,
@@ -240,7 +240,7 @@ impl<P: TaskProcessor, Kind> ProcessorDriver<P, Kind> {
             self.position += 1;
             store.apply(rows, self.position, None).expect("a store");
         }
-        self.next_offset = store.source_offset().expect("an offset").unwrap_or(0);
+        self.next_offset = store.input_offset().expect("an offset").unwrap_or(0);
         let settings = self.settings.clone();
         let task = Task::new(0, settings, self.processor(), store, self.next_offset);
         self.task = task.expect("readable rows");
@@ -404,7 +404,7 @@ impl<P: TaskProcessor, Kind> ProcessorDriver<P, Kind> {
         self.fire();
         let line = LogEntry::Record(value.unwrap_or_default().to_vec());
         self.log.add(self.now_ms, line);
-        let record = SourceRecord {
+        let record = InputRecord {
             offset: self.next_offset,
             timestamp_ms: Some(self.now_ms),
             key,
@@ -480,7 +480,7 @@ impl<P: TaskProcessor, Kind> ProcessorDriver<P, Kind> {
                 format!("dead letter: {}: {}", reason.name(), letter.detail)
             }
             (Destination::Archive, value) => self.describe(value.unwrap_or_default()),
-            (Destination::Source { partition }, _) => format!("sent to partition {partition}"),
+            (Destination::Input { partition }, _) => format!("sent to partition {partition}"),
         }
     }
 

@@ -17,7 +17,7 @@ use streams::{
     task::{
         ProcessOutcome, Schemas, Task, TaskSettings,
         epoch::TaskEpoch,
-        intake::{RecordLimits, SourceRecord},
+        intake::{InputRecord, RecordLimits},
         processor::{Context, Event, Failure, Processor, Value},
     },
 };
@@ -139,7 +139,7 @@ impl World {
     fn new() -> Self {
         let letters = Schema::parse(2, DEAD_LETTER).expect("a record schema");
         let settings = TaskSettings {
-            source_topic: "reports".into(),
+            input_topic: "reports".into(),
             partitions: 1,
             limits: RecordLimits {
                 object_id_bytes: 8,
@@ -171,7 +171,7 @@ impl World {
         let mut value = wire::header(SCHEMA);
         value.push(what);
         value.extend_from_slice(&due_ms.to_be_bytes());
-        let record = SourceRecord {
+        let record = InputRecord {
             offset: self.offset,
             timestamp_ms: None,
             key: Some(&[key]),

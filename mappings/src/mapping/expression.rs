@@ -56,14 +56,14 @@ fn sorted_json(value: &minijinja::Value) -> String {
 }
 
 /// Compiles an expression, and checks its names. minijinja would notice a wrong name only when an alert needs it.
-pub(super) fn compile(source: &str) -> Result<Expression<'static, 'static>, String> {
-    let expression = LANGUAGE.compile_expression_owned(with_numeric_comparisons(source));
+pub(super) fn compile(formula: &str) -> Result<Expression<'static, 'static>, String> {
+    let expression = LANGUAGE.compile_expression_owned(with_numeric_comparisons(formula));
     let expression = expression.map_err(|error| error.to_string())?;
     let mut variables = expression.undeclared_variables(false).into_iter();
     if let Some(name) = variables.find(|name| !VARIABLES.contains(&name.as_str())) {
         return Err(format!("unknown variable {name}: write item.{name}"));
     }
-    let code = without_literals(source).replace('|', " | ");
+    let code = without_literals(formula).replace('|', " | ");
     if let Some(name) = called_method(&code) {
         return Err(format!(
             "unknown method {name}: use a filter or a test, as in item.name | lower, or item.name is startingwith('web')"
@@ -88,13 +88,13 @@ pub(super) fn compile(source: &str) -> Result<Expression<'static, 'static>, Stri
 
 /// Makes `item.level < 10` hold for the text "3", too. For minijinja, each text is greater than all numbers, so a shipper that
 /// quotes numbers would silently turn findings into skipped records, or the reverse.
-fn with_numeric_comparisons(source: &str) -> String {
+fn with_numeric_comparisons(formula: &str) -> String {
     let is_code =
-        |at| without_literals(&source[..=at]).len() > without_literals(&source[..at]).len();
+        |at| without_literals(&formula[..=at]).len() > without_literals(&formula[..at]).len();
     let mut code = String::new();
-    for (at, c) in source.char_indices() {
+    for (at, c) in formula.char_indices() {
         if matches!(c, '<' | '>') && is_code(at) {
-            let operand = source[at + 1..].trim_start_matches(['=', ' ', '-']);
+            let operand = formula[at + 1..].trim_start_matches(['=', ' ', '-']);
             if operand.starts_with(|c: char| c.is_ascii_digit()) {
                 code.push_str("|_as_number ");
             }
@@ -124,10 +124,10 @@ fn called_method(code: &str) -> Option<&str> {
 }
 
 /// Removes the content of string literals.
-fn without_literals(source: &str) -> String {
+fn without_literals(formula: &str) -> String {
     let mut code = String::new();
     let mut quote = None;
-    let mut chars = source.chars();
+    let mut chars = formula.chars();
     while let Some(c) = chars.next() {
         match (quote, c) {
             (None, '"' | '\'') => quote = Some(c),
@@ -145,8 +145,8 @@ fn without_literals(source: &str) -> String {
 
 /// Each use of a variable, with the attributes that follow it: `item.a.b[0].c` is `["item", "a", "b"]`. The list may have
 /// too many, but never too few. minijinja's own analysis misses a variable that is sliced.
-pub(super) fn used_paths(source: &str) -> Vec<Vec<String>> {
-    let code = without_literals(source);
+pub(super) fn used_paths(formula: &str) -> Vec<Vec<String>> {
+    let code = without_literals(formula);
     let chains = code.split(|c: char| !c.is_alphanumeric() && !"_.".contains(c));
     let paths = chains.map(|chain| {
         let names = chain.split('.');
@@ -163,7 +163,7 @@ pub(super) fn used_paths(source: &str) -> Vec<Vec<String>> {
 
 #[test]
 fn each_use_of_a_variable_is_found() {
-    for (source, expected) in [
+    for (formula, expected) in [
         ("item.a.b > 1 or item.c", "item.a.b item.c"),
         ("item.a[0].b ~ item.list.0.c", "item.a item.list"),
         ("item.message[:10]", "item.message"),
@@ -175,8 +175,8 @@ fn each_use_of_a_variable_is_found() {
         ),
         ("'item.a' ~ \"tables\"", ""),
     ] {
-        let found = Vec::from_iter(used_paths(source).iter().map(|path| path.join(".")));
-        assert_eq!(found.join(" "), expected, "{source}");
+        let found = Vec::from_iter(used_paths(formula).iter().map(|path| path.join(".")));
+        assert_eq!(found.join(" "), expected, "{formula}");
     }
 }
 
@@ -185,7 +185,7 @@ fn a_number_in_a_text_is_compared_as_a_number() {
     let item = serde_json::json!({"level": "3", "count": 3, "tag": "a<1"});
     let variables =
         minijinja::Value::from(minijinja::value::Serde(serde_json::json!({"item": item})));
-    for (source, expected) in [
+    for (formula, expected) in [
         ("item.level < 10", true),
         ("item.level>=10", false),
         ("item.level > -0.5 and item.level <= 3", true),
@@ -194,8 +194,8 @@ fn a_number_in_a_text_is_compared_as_a_number() {
         ("item.tag == 'a<1'", true),
         ("item.level < '10'", false),
     ] {
-        let result = compile(source).unwrap().eval(&variables).unwrap();
-        assert_eq!(result.is_true(), expected, "{source}");
+        let result = compile(formula).unwrap().eval(&variables).unwrap();
+        assert_eq!(result.is_true(), expected, "{formula}");
     }
 }
 
@@ -221,11 +221,11 @@ fn a_fingerprint_is_that_of_sorted_json() {
 fn a_method_is_rejected_before_a_record_needs_it() {
     let error = compile("item.name.startswith('pack_')").unwrap_err();
     assert!(error.starts_with("unknown method startswith"), "{error}");
-    for source in [
+    for formula in [
         "item.name is startingwith('a.b(')",
         "item.a and (item.b or 1.5 * (2 + item.c))",
         "item.a|default(1)",
     ] {
-        assert!(compile(source).is_ok(), "{source}");
+        assert!(compile(formula).is_ok(), "{formula}");
     }
 }

@@ -177,9 +177,9 @@ struct Selector {
 impl Selector {
     fn parse(written: &Value) -> Result<Self, String> {
         let written = written.as_str().unwrap_or_default();
-        let source = written.trim().strip_prefix("{{");
-        match source.and_then(|source| source.strip_suffix("}}")) {
-            Some(source) => Self::of_expression(written, source),
+        let formula = written.trim().strip_prefix("{{");
+        match formula.and_then(|formula| formula.strip_suffix("}}")) {
+            Some(formula) => Self::of_expression(written, formula),
             None if written.starts_with('/') => Ok(Self::of_pointer(written)),
             None => Err(
                 "write a JSON pointer such as /labels/instance, an expression such as \
@@ -199,9 +199,9 @@ impl Selector {
         }
     }
 
-    fn of_expression(written: &str, source: &str) -> Result<Self, String> {
-        let expression = compile(source)?;
-        let paths = used_paths(source);
+    fn of_expression(written: &str, formula: &str) -> Result<Self, String> {
+        let expression = compile(formula)?;
+        let paths = used_paths(formula);
         let constant = paths.is_empty().then(|| expression.eval(()).ok()).flatten();
         Ok(Self {
             written: written.to_owned(),

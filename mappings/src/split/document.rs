@@ -20,7 +20,7 @@ enum Entry {
     Unsigned(u64),
     Signed(i64),
     Float(f64),
-    /// A part of [`Document::source`], or else of [`Document::copies`].
+    /// A part of [`Document::original`], or else of [`Document::copies`].
     Text {
         is_copy: bool,
         start: u32,
@@ -38,20 +38,24 @@ enum Entry {
 
 #[derive(Debug, Default)]
 struct Document {
-    source: String,
-    /// The strings that are not in the source as they are, for example because they have escapes.
+    original: String,
+    /// The strings that are not in the original as they are, for example because they have escapes.
     copies: String,
     entries: Vec<Entry>,
 }
 
 impl Document {
     fn texts(&self, is_copy: bool) -> &str {
-        if is_copy { &self.copies } else { &self.source }
+        if is_copy {
+            &self.copies
+        } else {
+            &self.original
+        }
     }
 }
 
 struct Builder<'s> {
-    source: &'s str,
+    original: &'s str,
     document: Document,
     /// What is read of the next value.
     paths: &'s ReadPaths,
@@ -63,13 +67,13 @@ fn narrow(number: usize) -> u32 {
 }
 
 impl<'s> Builder<'s> {
-    fn new(source: &'s str, entries: usize) -> Self {
+    fn new(original: &'s str, entries: usize) -> Self {
         let document = Document {
             entries: Vec::with_capacity(entries),
             ..Document::default()
         };
         Self {
-            source,
+            original,
             document,
             paths: &ReadPaths::All,
         }
@@ -83,9 +87,9 @@ impl<'s> Builder<'s> {
 
     #[inline]
     fn push_text(&mut self, text: &str) {
-        let source_start = self.source.as_ptr().addr();
-        let mut start = text.as_ptr().addr().wrapping_sub(source_start);
-        let is_copy = start >= self.source.len();
+        let original_start = self.original.as_ptr().addr();
+        let mut start = text.as_ptr().addr().wrapping_sub(original_start);
+        let is_copy = start >= self.original.len();
         if is_copy {
             start = self.document.copies.len();
             self.document.copies.push_str(text);
@@ -131,9 +135,9 @@ impl<'s> Builder<'s> {
         Ok(Some(paths.is_some()))
     }
 
-    /// `length` says how much of the source the value takes.
+    /// `length` says how much of the original the value takes.
     fn finish(mut self, length: usize) -> Node {
-        self.source[..length].clone_into(&mut self.document.source);
+        self.original[..length].clone_into(&mut self.document.original);
         Node {
             document: Arc::new(self.document),
             at: 0,

@@ -3,7 +3,7 @@
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use common::{
-    kafka::token::Source,
+    kafka::token::TokenProvider,
     process::config::secret::{self, Secret},
 };
 use lettre::{
@@ -84,10 +84,10 @@ pub struct SmtpArgs {
 }
 
 impl SmtpArgs {
-    fn tokens(&self) -> impl Iterator<Item = Source> {
+    fn tokens(&self) -> impl Iterator<Item = TokenProvider> {
         let command = self.smtp_token_command.iter();
-        let command = command.map(|line| Source::Command(line.expose().to_owned()));
-        command.chain(self.smtp_token_file.clone().map(Source::File))
+        let command = command.map(|line| TokenProvider::Command(line.expose().to_owned()));
+        command.chain(self.smtp_token_file.clone().map(TokenProvider::File))
     }
 
     /// Does the login have a token, instead of a password?
@@ -97,8 +97,8 @@ impl SmtpArgs {
 
     /// Reads the password, or the token of a file or a command. They can have changed since the last login. Blocks.
     pub(crate) fn login(&self) -> anyhow::Result<Option<Login>> {
-        if let Some(source) = self.tokens().next() {
-            return Ok(self.token_login(&source.text()?));
+        if let Some(provider) = self.tokens().next() {
+            return Ok(self.token_login(&provider.text()?));
         }
         let password = secret::read(
             self.smtp_password.as_ref(),

@@ -68,8 +68,8 @@ impl DeadLetters {
     }
 
     /// Writes a message that a server has refused for good. The key is the recipient's address. The value is the notice as
-    /// JSON, because a request can contain secrets, and `resend` must know the objects. A message has no source record. So
-    /// the dead letter names its own topic as the source, and partition and offset are -1.
+    /// JSON, because a request can contain secrets, and `resend` must know the objects. A message has no input record. So
+    /// the dead letter names its own topic as the origin, and partition and offset are -1.
     pub(crate) async fn write_message(
         &self,
         to: &str,

@@ -151,10 +151,10 @@ async fn watch<S: Service>(
     Params(options): Params<WatchOptions>,
 ) -> ApiResult<Response> {
     no_verdicts(options.verdict.as_ref())?;
-    let source = (Arc::clone(&app.values), Arc::clone(&app.feed));
+    let watched = (Arc::clone(&app.values), Arc::clone(&app.feed));
     watch::stream(
         context,
-        source,
+        watched,
         peer,
         &headers,
         &options,

@@ -22,7 +22,7 @@ use crate::{
     cluster::ClusterError,
     objects::{
         list::VerdictFilter,
-        watch::{feed::TransitionFeed, source::SnapshotSource, watcher::Watcher},
+        watch::{feed::TransitionFeed, snapshot_reader::SnapshotReader, watcher::Watcher},
     },
 };
 
@@ -46,14 +46,14 @@ pub(super) async fn watch(
     Params(options): Params<WatchOptions>,
 ) -> ApiResult<Response> {
     let filter = VerdictFilter::parse(&*app.objects.scenario, options.verdict.as_deref())?;
-    let source = (Arc::clone(&app.objects), Arc::clone(&app.feed));
-    stream(context, source, peer, &headers, &options, filter).await
+    let watched = (Arc::clone(&app.objects), Arc::clone(&app.feed));
+    stream(context, watched, peer, &headers, &options, filter).await
 }
 
 /// The answer to a watcher of any service.
 pub(super) async fn stream<A: Send + Sync + 'static>(
     context: ApiContext<A>,
-    (objects, feed): (Arc<impl SnapshotSource>, Arc<TransitionFeed>),
+    (objects, feed): (Arc<impl SnapshotReader>, Arc<TransitionFeed>),
     Peer(peer): Peer,
     headers: &HeaderMap,
     options: &WatchOptions,

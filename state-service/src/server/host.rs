@@ -273,7 +273,7 @@ impl<A: Send + Sync + 'static> Host<A> {
             stuck_after: settings.stuck_after,
             commit_interval: settings.commit_interval,
             task: task::TaskSettings {
-                source_topic: self.names.reports.as_str().into(),
+                input_topic: self.names.reports.as_str().into(),
                 partitions: layout.partitions,
                 limits: RecordLimits {
                     object_id_bytes: settings.max_object_id_bytes,

@@ -178,12 +178,12 @@ impl RequiredTopics<'_> {
 
     /// Creates missing topics, and checks the settings of the others. Their partitions may still have to be changed.
     pub(crate) async fn for_replacement(&self, topics: &TopicAdmin) -> anyhow::Result<TopicLayout> {
-        let source = [spec(
+        let reports_spec = [spec(
             &self.names.reports,
             self.partitions,
             vec![BROKER_TIMESTAMPS],
         )];
-        topics.ensure(&source, self.replication).await?;
+        topics.ensure(&reports_spec, self.replication).await?;
         self.find_or_create_others(topics, self.partitions, false)
             .await
     }
@@ -193,10 +193,10 @@ impl RequiredTopics<'_> {
         &self,
         topics: &TopicAdmin,
     ) -> anyhow::Result<Vec<TopicSpec>> {
-        let source = spec(&self.names.reports, self.partitions, Vec::new());
+        let reports_spec = spec(&self.names.reports, self.partitions, Vec::new());
         let all = self.other_topics(self.partitions, false).into_iter();
         let (existing, missing): (Vec<_>, Vec<_>) = all
-            .chain([source])
+            .chain([reports_spec])
             .partition(|spec| topics.partitions(&spec.name).is_some());
         if !existing.is_empty() {
             let found = topics.find_or_create(&existing, self.replication).await?;
@@ -214,8 +214,8 @@ impl RequiredTopics<'_> {
         let names = self.names;
         let existing = topics.partitions(&names.reports);
         let wanted = state.unwrap_or(self.partitions);
-        let source = [spec(&names.reports, wanted, vec![BROKER_TIMESTAMPS])];
-        let found = topics.ensure(&source, self.replication).await?;
+        let reports_spec = [spec(&names.reports, wanted, vec![BROKER_TIMESTAMPS])];
+        let found = topics.ensure(&reports_spec, self.replication).await?;
         let reports = found.first().copied().unwrap_or(wanted);
         let partitions = partitions(names, reports, state)?;
         if let (None, Some(existing)) = (state, existing)

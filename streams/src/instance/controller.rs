@@ -58,7 +58,7 @@ pub(super) struct ControllerThread<P> {
     workers: Workers<P>,
     health: InstanceHealth,
     pace: TickPace,
-    /// The store that was just restored, with its source offset, while the controller decides whether to open it.
+    /// The store that was just restored, with its input offset, while the controller decides whether to open it.
     restored: Option<(Arc<Store>, i64)>,
     /// Locked while hanging transactions are aborted with transactional ids of other instances. Otherwise, two threads
     /// would fence each other.
@@ -351,7 +351,7 @@ impl<P: TaskProcessor> ControllerThread<P> {
             Some(found) if found < state => {
                 self.fail(anyhow!(too_few_partitions(topic, found, state)));
             }
-            Some(found) => self.workers.on_source(found, findings.source_id),
+            Some(found) => self.workers.on_input(found, findings.input_id),
             None => {}
         }
     }

@@ -1,5 +1,5 @@
 //! Checks regularly for changes by operators that would otherwise be noticed late or never: deleted topics, revoked
-//! permissions, partitions added to the source topic, and consumers that use the application id as their group id.
+//! permissions, partitions added to the input topic, and consumers that use the application id as their group id.
 
 use std::{
     sync::{Arc, mpsc},
@@ -50,7 +50,7 @@ pub fn archive_need(names: &TopicNames) -> Need {
     Need::topic(names.archive(), &[Create, Read, Write])
 }
 
-/// The error message if the source topic has fewer partitions than the state of the application.
+/// The error message if the input topic has fewer partitions than the state of the application.
 #[must_use]
 pub fn too_few_partitions(topic: &str, found: u32, state: u32) -> String {
     let id = topic.strip_suffix(".reports").unwrap_or(topic);
@@ -109,11 +109,11 @@ pub struct MonitorSettings {
 /// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Findings {
-    /// Number of partitions of the source topic, if known.
+    /// Number of partitions of the input topic, if known.
     pub partitions: Option<u32>,
-    /// Id of the source topic, which changes when it is deleted and created again. `None` unless the brokers tell the ids
-    /// of both the source topic and the changelog.
-    pub source_id: Option<u128>,
+    /// Id of the input topic, which changes when it is deleted and created again. `None` unless the brokers tell the ids
+    /// of both the input topic and the changelog.
+    pub input_id: Option<u128>,
     /// Id of the states topic, if the brokers tell it.
     pub states_id: Option<u128>,
     /// Members of the application's consumer group. There should be none: instances commit offsets in transactions and
@@ -158,9 +158,9 @@ fn look(settings: &MonitorSettings) -> anyhow::Result<Findings> {
     let client = &settings.client;
     let mut answer = permissions::ask(client.client(), &settings.needs, REQUEST_TIMEOUT)?;
     // This request needs the consumer group. If it fails, check whether the brokers refuse access to the group.
-    let mut source = TopicPartitionList::new();
-    source.add_partition(&settings.names.reports, 0);
-    if client.committed_offsets(source, REQUEST_TIMEOUT).is_err() {
+    let mut input = TopicPartitionList::new();
+    input.add_partition(&settings.names.reports, 0);
+    if client.committed_offsets(input, REQUEST_TIMEOUT).is_err() {
         let refused =
             permissions::refused_groups(&settings.kafka, &settings.needs, REQUEST_TIMEOUT);
         answer.lacking.extend(refused);
@@ -179,7 +179,7 @@ fn look(settings: &MonitorSettings) -> anyhow::Result<Findings> {
     };
     Ok(Findings {
         partitions: answer.partitions(&settings.names.reports),
-        source_id: answer
+        input_id: answer
             .id(&settings.names.changelog)
             .and(answer.id(&settings.names.reports)),
         states_id: answer.id(&settings.names.states),

@@ -66,7 +66,7 @@ pub struct InstanceSettings<P> {
     pub application_id: String,
     /// Names of the application's topics, which must exist.
     pub names: TopicNames,
-    /// Number of partitions of the application's state. The source topic can have more.
+    /// Number of partitions of the application's state. The input topic can have more.
     pub partitions: u32,
     /// The instance's id and folder, locked until the instance ends.
     pub identity: Identity,
@@ -109,7 +109,7 @@ impl<P> InstanceSettings<P> {
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct InstanceOptions {
-    /// The instance is not ready if an open transaction on the source topic blocks reports for this long.
+    /// The instance is not ready if an open transaction on the input topic blocks reports for this long.
     pub open_transaction_limit: Duration,
     /// Do the processors write to the archive topic? Then it must exist.
     pub archives: bool,

@@ -1,4 +1,4 @@
-//! The outcomes of the last source records of a partition, for operators who wait for their commands.
+//! The outcomes of the last input records of a partition, for operators who wait for their commands.
 
 use std::collections::VecDeque;
 
@@ -12,7 +12,7 @@ use crate::task::{
 /// Number of dead letters to remember for each partition.
 const MAX_DEAD_LETTERS: usize = 1_000;
 
-/// The outcome of a source record.
+/// The outcome of an input record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecordOutcome {
     /// The processor accepted the record.
@@ -89,14 +89,14 @@ pub(crate) struct RecentOutcomes(Mutex<Recent>);
 
 #[derive(Debug)]
 struct Recent {
-    /// All dead letters from this source offset on are known.
+    /// All dead letters from this input offset on are known.
     known_from: i64,
     rejected: VecDeque<(i64, Rejected)>,
     fates: PartitionFates,
 }
 
 impl RecentOutcomes {
-    /// Creates an empty list for a task that starts at source offset `from`. The outcomes of earlier records are
+    /// Creates an empty list for a task that starts at input offset `from`. The outcomes of earlier records are
     /// unknown.
     pub(crate) fn new(from: i64) -> Self {
         Self(Mutex::new(Recent {

@@ -34,11 +34,11 @@ use crate::{
 /// A running task of this instance.
 #[derive(Clone)]
 pub struct LocalTask {
-    /// Source partition of the task.
+    /// Input partition of the task.
     pub partition: u32,
     /// The store with the committed rows.
     pub store: Arc<Store>,
-    /// The source offset after the last record whose changes are committed and can be read.
+    /// The input offset after the last record whose changes are committed and can be read.
     pub applied: watch::Receiver<i64>,
     pub(crate) outcomes: Arc<RecentOutcomes>,
     pub(crate) commits: CommitBarrier,
@@ -56,13 +56,13 @@ impl LocalTask {
         }
     }
 
-    /// What has become of the last source records.
+    /// What has become of the last input records.
     #[must_use]
     pub fn fates(&self) -> PartitionFates {
         self.outcomes.fates().clone()
     }
 
-    /// The outcome of the source record at `offset`, which must be before [`Self::applied`].
+    /// The outcome of the input record at `offset`, which must be before [`Self::applied`].
     #[must_use]
     pub fn outcome(&self, offset: i64) -> RecordOutcome {
         self.outcomes.of(offset)
@@ -80,7 +80,7 @@ pub struct ClusterView {
     pub plan: PlanNumber,
     /// The leader that wrote the plan.
     pub leader: Option<InstanceId>,
-    /// Number of partitions of the application's state. The source topic can have more.
+    /// Number of partitions of the application's state. The input topic can have more.
     pub partitions: u32,
     /// All instances that have not left.
     pub instances: Vec<InstanceView>,
@@ -246,7 +246,7 @@ impl Query {
         self.copied.awaited_ms()
     }
 
-    /// Waits until `task` has committed the source record at `offset`. During the wait, the task commits at every
+    /// Waits until `task` has committed the input record at `offset`. During the wait, the task commits at every
     /// commit interval. Returns `false` if the task is closed first.
     pub async fn wait_until_applied(&self, task: &LocalTask, offset: i64) -> bool {
         let _waiter = self.waiters.add(task.partition);

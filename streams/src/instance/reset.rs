@@ -1,5 +1,5 @@
 //! Finds and fences the instances of an application, so that its state can be replaced. [`execute`] deletes the state: its
-//! offsets, changelog, membership topics and local stores. The source and output topics are kept.
+//! offsets, changelog, membership topics and local stores. The input and output topics are kept.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -63,7 +63,7 @@ pub struct ResetPlan {
     transactional_ids: Vec<String>,
     /// The number of partitions in the last plan.
     pub partitions: Option<u32>,
-    /// The committed offset and the end offset of each source partition.
+    /// The committed offset and the end offset of each input partition.
     pub offsets: Vec<(Option<i64>, i64)>,
     /// The existing internal topics, with their number of records.
     pub internal: Vec<(String, i64)>,
@@ -245,12 +245,12 @@ fn records(client: &kafka::Consumer, topic: &str, partitions: i32) -> anyhow::Re
 
 fn offsets(
     client: &kafka::Consumer,
-    source: &str,
+    input: &str,
     partitions: i32,
 ) -> anyhow::Result<Vec<(Option<i64>, i64)>> {
     let mut list = TopicPartitionList::new();
     for partition in 0..partitions {
-        list.add_partition(source, partition);
+        list.add_partition(input, partition);
     }
     let committed = client
         .committed_offsets(list, REQUEST_TIMEOUT)
@@ -259,7 +259,7 @@ fn offsets(
         )?;
     let mut offsets = Vec::new();
     for element in committed.elements() {
-        let (_, end) = client.fetch_watermarks(source, element.partition(), REQUEST_TIMEOUT)?;
+        let (_, end) = client.fetch_watermarks(input, element.partition(), REQUEST_TIMEOUT)?;
         let offset = match element.offset() {
             Offset::Offset(offset) => Some(offset),
             _ => None,

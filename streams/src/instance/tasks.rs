@@ -24,7 +24,7 @@ use crate::{
 /// because the partitions of that instance move here and soon back.
 const RESTORER_RESTS_AFTER: Duration = Duration::from_secs(3);
 
-/// For readers of a partition: the source offset up to which it is committed, and the outcomes of its last records.
+/// For readers of a partition: the input offset up to which it is committed, and the outcomes of its last records.
 type Committed = (watch::Sender<i64>, Arc<RecentOutcomes>);
 
 pub(super) struct LocalStores {
@@ -96,7 +96,7 @@ impl LocalStores {
         self.stores.all()
     }
 
-    /// Lets queries read a store, whose task starts at the source offset `offset`.
+    /// Lets queries read a store, whose task starts at the input offset `offset`.
     pub(super) fn show(
         &self,
         partition: u32,

@@ -21,7 +21,7 @@ use crate::{
     store::{
         Store,
         memory::MemoryPool,
-        origin::{Origin, SourceChange},
+        origin::{InputChange, Origin},
     },
     task::hooks::TaskProcessor,
     worker::{
@@ -53,9 +53,9 @@ pub(super) struct Workers<P> {
     layout: Arc<AtomicU8>,
     shared: worker::WorkerOptions,
     stop_now: Arc<AtomicBool>,
-    /// Current number of partitions of the source topic. It is larger than [`InstanceSettings::partitions`], the number of
+    /// Current number of partitions of the input topic. It is larger than [`InstanceSettings::partitions`], the number of
     /// partitions of the state, if an operator has added some.
-    source_partitions: u32,
+    input_partitions: u32,
     /// Memory pool for the epochs of all workers.
     pub(super) epochs: MemoryPool,
     /// Counts the heartbeats of this instance that were read from the topic.
@@ -97,7 +97,7 @@ impl<P: TaskProcessor> Workers<P> {
                 },
             },
             stop_now: Arc::default(),
-            source_partitions: settings.partitions,
+            input_partitions: settings.partitions,
             epochs: MemoryPool::of(settings.shares.epoch * settings.workers as usize),
             answers: Pulse::default(),
         }
@@ -139,7 +139,7 @@ impl<P: TaskProcessor> Workers<P> {
             pulse,
             commit_pulse,
             answers: self.answers.clone(),
-            source_partitions: self.source_partitions,
+            input_partitions: self.input_partitions,
             failure: health.of_worker(number).cloned(),
         };
         let report = self.report.clone();
@@ -184,14 +184,14 @@ impl<P: TaskProcessor> Workers<P> {
             .get(&worker_of(partition, self.settings.workers))
     }
 
-    /// Starts the task of a restored store, which has processed the source topic up to `offset`.
+    /// Starts the task of a restored store, which has processed the input topic up to `offset`.
     pub(super) fn open(&self, partition: u32, store: Arc<Store>, offset: i64, tasks: &LocalStores) {
         let Some(worker) = self.of(partition) else {
             return;
         };
         // If the store cannot be read, the worker gets the same error and handles it.
-        let first = match store.source_change(partition, worker.origin) {
-            Ok(SourceChange::Recreated | SourceChange::Copied) => 0,
+        let first = match store.input_change(partition, worker.origin) {
+            Ok(InputChange::Recreated | InputChange::Copied) => 0,
             _ => offset,
         };
         self.shared.time.complete.lock().remove(&partition);
@@ -213,20 +213,20 @@ impl<P: TaskProcessor> Workers<P> {
         }
     }
 
-    /// Tells all workers the current number of partitions and the id of the source topic.
-    pub(super) fn on_source(&mut self, partitions: u32, id: Option<u128>) {
+    /// Tells all workers the current number of partitions and the id of the input topic.
+    pub(super) fn on_input(&mut self, partitions: u32, id: Option<u128>) {
         let state = self.settings.partitions;
-        if partitions != self.source_partitions && partitions > state {
+        if partitions != self.input_partitions && partitions > state {
             tracing::warn!(
                 topic = self.settings.names.reports,
                 partitions,
                 "the topic has more partitions than the {state} of this application: reports on the others are forwarded"
             );
         }
-        self.source_partitions = partitions;
+        self.input_partitions = partitions;
         for worker in self.running.values() {
             // Sending fails if the worker has ended. The next worker is started with the new values.
-            drop(worker.orders.send(WorkerCommand::Source { partitions, id }));
+            drop(worker.orders.send(WorkerCommand::Input { partitions, id }));
         }
     }
 

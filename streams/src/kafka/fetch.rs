@@ -29,9 +29,9 @@ use super::{
     offsets::kafka_partition,
 };
 
-/// A record of the source topic.
+/// A record of the input topic.
 #[derive(Debug, Clone, Copy)]
-pub struct SourceRecord<'a> {
+pub struct InputRecord<'a> {
     /// Offset in the partition.
     pub offset: i64,
     /// Timestamp of the record, in ms since 1970; `None` if the record has none.
@@ -244,7 +244,7 @@ pub struct Batch<'f> {
 /// The content of a message in a [`Batch`].
 pub enum Fetched<'b> {
     /// A record, with its partition.
-    Record(u32, SourceRecord<'b>),
+    Record(u32, InputRecord<'b>),
     /// The end of a partition was reached.
     End(PartitionEnd),
     /// An error that librdkafka reports, with its description. librdkafka retries by itself.
@@ -367,7 +367,7 @@ impl<'b> Message<'b> {
     }
 
     /// What identifies `record`, which is the content of this message.
-    pub(crate) fn bookmark(self, record: &SourceRecord<'_>, now_ms: i64) -> Bookmark {
+    pub(crate) fn bookmark(self, record: &InputRecord<'_>, now_ms: i64) -> Bookmark {
         Bookmark {
             offset: record.offset,
             // SAFETY: reads a field of a valid message.
@@ -473,7 +473,7 @@ unsafe fn fetched<'b>(message: &'b rdsys::rd_kafka_message_t) -> Fetched<'b> {
     let has_time = kind != rdsys::rd_kafka_timestamp_type_t::RD_KAFKA_TIMESTAMP_NOT_AVAILABLE;
     Fetched::Record(
         partition,
-        SourceRecord {
+        InputRecord {
             offset: message.offset,
             timestamp_ms: has_time.then_some(timestamp),
             // SAFETY: pointer and length describe the message's own key and payload.

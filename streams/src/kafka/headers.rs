@@ -1,11 +1,11 @@
-//! The headers of a source record. They stay with it when it is forwarded or becomes a dead letter.
+//! The headers of an input record. They stay with it when it is forwarded or becomes a dead letter.
 
 use std::{
     ffi::{CStr, CString},
     str::FromStr,
 };
 
-use common::avro::wire::{SCHEMA_HEADER, SOURCE_SCHEMA_HEADER, SchemaRef};
+use common::avro::wire::{ORIGINAL_SCHEMA_HEADER, SCHEMA_HEADER, SchemaRef};
 
 /// The header with the timestamp of the record that was copied or forwarded, in ms since 1970, as decimal digits.
 pub const ORIGINAL_TIME: &CStr = c"shared-state.time";
@@ -137,10 +137,10 @@ impl Headers {
         headers
     }
 
-    /// For a dead letter. Confluent's deserializers would take the source record's schema for that of the dead letter.
+    /// For a dead letter. Confluent's deserializers would take the input record's schema for that of the dead letter.
     pub(crate) fn rename_schema(&mut self) {
         for (name, _) in self.0.iter_mut().filter(|(name, _)| is_schema(name)) {
-            *name = CString::new(SOURCE_SCHEMA_HEADER).unwrap_or_default();
+            *name = CString::new(ORIGINAL_SCHEMA_HEADER).unwrap_or_default();
         }
     }
 

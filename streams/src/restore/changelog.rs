@@ -51,7 +51,7 @@ impl ChangelogOffsets {
 pub(super) struct ChangelogClient {
     config: ClientConfig,
     topic: String,
-    source: String,
+    input: String,
     /// The Kafka clients; `None` while they are closed after a long idle time.
     clients: Option<Clients>,
     /// Maximum number of messages in the next batch.
@@ -163,7 +163,7 @@ impl ChangelogClient {
             clients: Some(Clients::new(&config, &names.changelog)?),
             config,
             topic: names.changelog.clone(),
-            source: names.reports.clone(),
+            input: names.reports.clone(),
             batch: FIRST_BATCH,
             needed_at: Instant::now(),
             rests_after: settings.rests_after,
@@ -274,14 +274,14 @@ impl ChangelogClient {
         }
     }
 
-    /// The committed source offsets of the application's consumer group; 0 for a partition without one.
+    /// The committed input offsets of the application's consumer group; 0 for a partition without one.
     pub(super) fn group_offsets(
         &mut self,
         partitions: &[u32],
     ) -> anyhow::Result<BTreeMap<u32, i64>> {
         let mut list = TopicPartitionList::new();
         for partition in partitions {
-            list.add_partition(&self.source, kafka_partition(*partition));
+            list.add_partition(&self.input, kafka_partition(*partition));
         }
         let consumer = self.clients()?.fetcher.consumer();
         let committed = consumer.committed_offsets(list, REQUEST_TIMEOUT);

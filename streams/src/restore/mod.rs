@@ -59,7 +59,7 @@ pub enum RestoreResult {
         partition: u32,
         /// The complete store.
         store: Arc<Store>,
-        /// The offset from which the task must read the source topic.
+        /// The offset from which the task must read the input topic.
         offset: i64,
     },
     /// A transaction on the changelog of this partition has been open for too long, and must be aborted.

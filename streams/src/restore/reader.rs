@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     metrics::{RESTORE_TABLES, RESTORED_RECORDS, STANDBY_RECORDS},
-    store::{DIGEST, OBJECT, SOURCE, Store, StoreError, digest::Digest, keys::is_row, rows::Rows},
+    store::{DIGEST, INPUT, OBJECT, Store, StoreError, digest::Digest, keys::is_row, rows::Rows},
     task::timers::TimerOf,
 };
 
@@ -242,8 +242,8 @@ impl ChangelogReader {
                 let theirs = value.and_then(Digest::read);
                 self.digest_check.compare(theirs, self.position);
             }
-            // The source offset is not part of the digest, because it changes with every epoch.
-            Some([SOURCE]) => {}
+            // The input offset is not part of the digest, because it changes with every epoch.
+            Some([INPUT]) => {}
             Some([OBJECT, ..]) => {
                 if self.bulk_load.is_some() {
                     self.digest_check.set_unknown();

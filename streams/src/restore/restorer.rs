@@ -254,7 +254,7 @@ impl Restorer {
             let Some(RestoringStore { reader, .. }) = self.partitions.get_mut(partition) else {
                 continue;
             };
-            match reader.write().and_then(|_| reader.store.source_offset()) {
+            match reader.write().and_then(|_| reader.store.input_offset()) {
                 // The rows differ from those of the active store. The next pass handles that in `rebuild_different`.
                 _ if reader.digest_check.difference.is_some() => {}
                 Ok(Some(offset)) => self.hand_over(partition, offset),
@@ -267,7 +267,7 @@ impl Restorer {
         }
     }
 
-    /// Hands over stores that have no source offset. The consumer group may have one.
+    /// Hands over stores that have no input offset. The consumer group may have one.
     fn hand_over_at_group_offsets(&mut self, partitions: &[u32]) {
         let offsets = self
             .changelog
@@ -277,7 +277,7 @@ impl Restorer {
                 tracing::warn!(
                     ?partitions,
                     error,
-                    "cannot read the committed offset of the source; retrying"
+                    "cannot read the committed offset of the input topic; retrying"
                 );
                 BTreeMap::new()
             });

@@ -9,15 +9,15 @@ pub const OBJECT: u8 = b'o';
 pub const NAMED: &[u8] = b"o\xff\xff\xff\xff\xff\xff\xff\xff";
 /// The layout that this release announces to other instances; see [`Capability`].
 pub const OBJECT_LAYOUT: u8 = Capability::NEWEST_LAYOUT;
-/// Key of the row in which a processor keeps what belongs to the whole partition. Sorts between objects and source offsets.
+/// Key of the row in which a processor keeps what belongs to the whole partition. Sorts between objects and input offsets.
 pub const PROCESSOR: u8 = b'p';
 /// Prefix of the rows that hold timers. They are not in the changelog, but derived from the values (see
 /// [`crate::task::timers`]).
 pub const TIMER: u8 = b't';
 /// Key of the row with the partition's clock. Each commit writes it, after the objects and the processor's row.
 pub const CLOCK: u8 = b'x';
-/// Key of the row that holds the source offset (see [`Store::source_offset`](super::Store::source_offset)).
-pub const SOURCE: u8 = b'y';
+/// Key of the row that holds the input offset (see [`Store::input_offset`](super::Store::input_offset)).
+pub const INPUT: u8 = b'y';
 /// Key of the row that holds a digest of all objects. Sorts after all other keys.
 pub const DIGEST: u8 = b'z';
 /// First byte of the keys of a store's metadata. Metadata is stored as rows, so that it changes together with the other
@@ -30,15 +30,15 @@ pub fn row_key(prefix: u8, key: &[u8]) -> Vec<u8> {
     [&[prefix], key].concat()
 }
 
-/// Key of the row that holds the offset of an added source partition. Sorts after [`SOURCE`].
-pub fn added_source_key(added: u32) -> Vec<u8> {
-    row_key(SOURCE, &added.to_be_bytes())
+/// Key of the row that holds the offset of an added input partition. Sorts after [`INPUT`].
+pub fn added_input_key(added: u32) -> Vec<u8> {
+    row_key(INPUT, &added.to_be_bytes())
 }
 
-/// Key of the row with the bookmark of a source partition. Sorts after the keys of all source offsets.
+/// Key of the row with the bookmark of an input partition. Sorts after the keys of all input offsets.
 pub fn bookmark_key(partition: u32) -> [u8; 6] {
     let [a, b, c, d] = partition.to_be_bytes();
-    [SOURCE, 0xfe, a, b, c, d]
+    [INPUT, 0xfe, a, b, c, d]
 }
 
 /// Whether this is the key of an object's row, or of a row in a [named store](NAMED).

@@ -6,7 +6,7 @@ use rocksdb::WriteBatch;
 
 use super::{
     Store, StoreError, digest,
-    keys::{META, NAMED, OBJECT, SOURCE, added_source_key, is_object},
+    keys::{INPUT, META, NAMED, OBJECT, added_input_key, is_object},
     memtable::Checkpoint,
     rows::RowRef,
 };
@@ -153,7 +153,7 @@ impl Store {
         Ok(sum)
     }
 
-    /// The offset of the first source record that the store does not include yet; `None` if no record was processed
+    /// The offset of the first input record that the store does not include yet; `None` if no record was processed
     /// yet.
     ///
     /// The offset is stored as a row, so it always matches the other rows. The consumer group's offset can be older,
@@ -162,17 +162,17 @@ impl Store {
     ///
     /// # Errors
     /// If RocksDB fails, or the row has no offset.
-    pub fn source_offset(&self) -> Result<Option<i64>, StoreError> {
-        self.offset_at(&[SOURCE])
+    pub fn input_offset(&self) -> Result<Option<i64>, StoreError> {
+        self.offset_at(&[INPUT])
     }
 
-    /// The next offset to read from `added`, a partition that was added to the source topic; `None` if no record of it
+    /// The next offset to read from `added`, a partition that was added to the input topic; `None` if no record of it
     /// was read yet. The task of this store forwards the records of `added` to the partitions of their keys.
     ///
     /// # Errors
     /// If RocksDB fails, or the row has no offset.
-    pub(crate) fn added_source_offset(&self, added: u32) -> Result<Option<i64>, StoreError> {
-        self.offset_at(&added_source_key(added))
+    pub(crate) fn added_input_offset(&self, added: u32) -> Result<Option<i64>, StoreError> {
+        self.offset_at(&added_input_key(added))
     }
 
     fn offset_at(&self, key: &[u8]) -> Result<Option<i64>, StoreError> {

@@ -55,7 +55,7 @@ pub use counts::{Class, ClassChange, IdDigest};
 pub use error::{StoreError, StoreFault};
 pub use folder::{DiscardReason, MAX_OFFLINE_MS, StoreFolder, too_old};
 pub(crate) use key_filter::KeyFilter;
-pub use keys::{DIGEST, OBJECT, OBJECT_LAYOUT, SOURCE, TIMER, row_key};
+pub use keys::{DIGEST, INPUT, OBJECT, OBJECT_LAYOUT, TIMER, row_key};
 
 pub(crate) use running_digest::RunningDigest;
 pub use secondary_index::IsMarked;

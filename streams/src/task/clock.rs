@@ -11,7 +11,7 @@ use std::ops::Range;
 use common::avro::wire;
 use serde::{Deserialize, Serialize};
 
-use super::{intake::SourceRecord, legacy};
+use super::{intake::InputRecord, legacy};
 
 /// Time between two regular ticks, in ms.
 pub(crate) const TICK_INTERVAL_MS: i64 = 5_000;
@@ -46,13 +46,13 @@ impl Tick {
     }
 
     /// Is this a tick whose header was dropped by a tool that has copied the topic?
-    pub fn is_stripped(record: &SourceRecord<'_>) -> bool {
+    pub fn is_stripped(record: &InputRecord<'_>) -> bool {
         record.key == Some(Self::KEY) && record.value.is_none()
     }
 
     /// The tick in a record. The schema is not looked up, so that time passes while the registry is down.
     #[inline]
-    pub fn of(record: &SourceRecord<'_>) -> Option<Self> {
+    pub fn of(record: &InputRecord<'_>) -> Option<Self> {
         if record.key != Some(Self::KEY) {
             return None;
         }
@@ -323,7 +323,7 @@ mod tests {
             .encode(&FIRST)
             .unwrap();
         let read = |key, value| {
-            Tick::of(&SourceRecord {
+            Tick::of(&InputRecord {
                 offset: 0,
                 timestamp_ms: None,
                 key: Some(key),
@@ -344,7 +344,7 @@ mod tests {
             ..FIRST
         };
         let text = tick.to_json();
-        let record = SourceRecord {
+        let record = InputRecord {
             offset: 0,
             timestamp_ms: None,
             key: Some(Tick::KEY),

@@ -44,7 +44,7 @@ pub struct ClockRow {
     pub event_ms: i64,
     /// All that was due before this time is done, for all keys.
     pub settled_ms: i64,
-    /// The next offset of the source partition.
+    /// The next offset of the input partition.
     pub next_offset: i64,
     /// The digest of all objects.
     pub digest: u64,

@@ -14,9 +14,9 @@ use crate::store::{ClassChange, keys::PROCESSOR, rows::Rows};
 /// commit.
 #[derive(Default)]
 pub(super) struct Epochs {
-    /// Set if the epoch that is being filled has moved the source offset.
+    /// Set if the epoch that is being filled has moved the input offset.
     pub(super) next_offset: Option<i64>,
-    /// The number of its source records.
+    /// The number of its input records.
     pub(super) records: u64,
     /// The epoch that waits for its commit.
     pub(super) staged: Option<Arc<TaskEpoch>>,
@@ -87,7 +87,7 @@ impl<P: TaskProcessor> Task<P> {
 
     /// Encodes all that the epoch has changed as rows for the changelog and the store. Also returns the objects whose class
     /// has changed. Rows must be sorted by key, which gives the order: objects, named stores, the processor's row, the
-    /// clock, the source offsets, and the digest.
+    /// clock, the input offsets, and the digest.
     fn take_epoch_rows(&mut self) -> (Rows, Vec<ClassChange>) {
         let mut rows = std::mem::take(&mut self.epochs.spare_rows);
         let class_changes = self.objects.close_epoch(&mut self.digests.rows, &mut rows);
@@ -134,7 +134,7 @@ impl<P: TaskProcessor> Task<P> {
         self.epochs.spare_rows = rows.map(Rows::emptied).unwrap_or_default();
     }
 
-    /// Discards everything that is not committed. The source must be read again from [`Self::committed_offset`].
+    /// Discards everything that is not committed. The input must be read again from [`Self::committed_offset`].
     pub fn abandon(&mut self) {
         self.objects.abandon();
         self.stores.abandon();

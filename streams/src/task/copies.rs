@@ -17,7 +17,7 @@ use crate::kafka::headers::{ORIGINAL_KEY, Original};
 
 impl<P: TaskProcessor> Task<P> {
     /// Forwards a record to the partition of its key. It was read from `added`, a partition that was added to the
-    /// source topic.
+    /// input topic.
     ///
     /// # Errors
     /// Fails if a dead letter cannot be encoded; the task must then be closed.
@@ -81,7 +81,7 @@ impl<P: TaskProcessor> Task<P> {
                 record,
                 self.partition,
                 Output {
-                    to: Destination::Source { partition },
+                    to: Destination::Input { partition },
                     key: Some(key),
                     value: record.value,
                 },
@@ -107,7 +107,7 @@ impl<P: TaskProcessor> Task<P> {
             record,
             from,
             Output {
-                to: Destination::Source { partition },
+                to: Destination::Input { partition },
                 key: record.key,
                 value: record.value,
             },
@@ -128,7 +128,7 @@ impl<P: TaskProcessor> Task<P> {
             self.wall.has_future_records |= reason == Reason::FromTheFuture;
             self.outputs.note_rejected(record.offset, rejected.clone());
         }
-        let topic = &self.settings.source_topic;
+        let topic = &self.settings.input_topic;
         let letter = dead_letter::letter(topic, partition, record, rejected, now_ms);
         let value = self
             .settings
@@ -161,7 +161,7 @@ impl<P: TaskProcessor> Task<P> {
 
     /// Adds an output with the headers of `record`, which was read from the partition `from`.
     fn push_copy(&mut self, record: &TaskRecord<'_>, from: u32, copy: Output<'_>) {
-        let is_forwarded = matches!(copy.to, Destination::Source { .. });
+        let is_forwarded = matches!(copy.to, Destination::Input { .. });
         let mut headers = record.headers.all();
         if P::TASK_DUTIES.keeps_record_times || is_forwarded {
             headers.set_original(self.as_original(record, from));

@@ -3,7 +3,7 @@
 use common::{kafka::topics::LARGEST_RECORD_BYTES, schema::DeadLetter};
 
 use super::{
-    intake::SourceRecord,
+    intake::InputRecord,
     processor::{Reason, Rejected},
 };
 use crate::{kafka::offsets::kafka_partition, metrics::DEAD_LETTERS};
@@ -29,13 +29,13 @@ pub(crate) fn shorten(rejected: &mut Rejected) {
 }
 
 /// The dead letter for a record of `partition` of `topic`. It has the original key and value. If they are too large for
-/// one record, both are truncated and the detail says so; the original stays in the source topic until its retention
+/// one record, both are truncated and the detail says so; the original stays in the input topic until its retention
 /// ends.
 #[must_use]
 pub fn letter(
     topic: &str,
     partition: u32,
-    record: &SourceRecord<'_>,
+    record: &InputRecord<'_>,
     rejected: Rejected,
     now_ms: i64,
 ) -> DeadLetter {
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     fn of(key: &[u8], value: &[u8], detail: &str) -> DeadLetter {
-        let record = SourceRecord {
+        let record = InputRecord {
             offset: 7,
             timestamp_ms: None,
             key: Some(key),

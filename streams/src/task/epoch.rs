@@ -34,9 +34,9 @@ pub struct TaskEpoch {
     pub timers: Rows,
     /// Records for all topics except the changelog, in the order in which they were added.
     pub outputs: Arc<Outputs>,
-    /// The next offset to read from the task's source partition; `None` if this epoch does not change it.
+    /// The next offset to read from the task's input partition; `None` if this epoch does not change it.
     pub next_offset: Option<i64>,
-    /// Number of source records that were processed.
+    /// Number of input records that were processed.
     pub records: u64,
     /// Digest of all rows of the store after this epoch.
     pub digest: u64,
@@ -87,14 +87,14 @@ pub struct Output<'o> {
 /// The destination of an output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Destination {
-    /// The output topic, on the partition with the same number as the task's source partition.
+    /// The output topic, on the partition with the same number as the task's input partition.
     States,
     /// The dead-letter topic, with the reason why the record could not be processed.
     DeadLetters(Reason),
     /// The optional archive topic, on the partition of the key. Without that topic, the output is dropped.
     Archive,
-    /// The source topic, for a record that must be processed on another partition.
-    Source {
+    /// The input topic, for a record that must be processed on another partition.
+    Input {
         /// The partition that the key belongs to.
         partition: u32,
     },
@@ -105,7 +105,7 @@ pub enum Destination {
 pub struct Outputs {
     records: Rows,
     to: Vec<To>,
-    /// Source offsets of the records that became dead letters, with the reasons.
+    /// Input offsets of the records that became dead letters, with the reasons.
     rejected: Vec<(i64, Rejected)>,
     /// The headers of the records that have any, by index.
     headers: BTreeMap<usize, Headers>,
@@ -178,12 +178,12 @@ impl Outputs {
             .map(|(index, headers)| (*index, headers))
     }
 
-    /// Notes that the source record at `offset` became a dead letter.
+    /// Notes that the input record at `offset` became a dead letter.
     pub(crate) fn note_rejected(&mut self, offset: i64, rejected: Rejected) {
         self.rejected.push((offset, rejected));
     }
 
-    /// Source offsets of the records that became dead letters, with the reasons.
+    /// Input offsets of the records that became dead letters, with the reasons.
     #[must_use]
     pub fn rejected(&self) -> &[(i64, Rejected)] {
         &self.rejected

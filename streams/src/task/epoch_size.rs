@@ -3,7 +3,7 @@
 /// The size of an epoch that is being filled.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct EpochSize {
-    /// Number of source records.
+    /// Number of input records.
     pub records: u64,
     /// Estimated size of the resulting rows and outputs, in bytes.
     pub bytes: u64,

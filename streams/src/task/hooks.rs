@@ -153,7 +153,7 @@ pub struct TaskDuties {
     pub checks_sizes: bool,
     /// Commit after an undone record, so that the next bad one does not discard this progress.
     pub commits_after_undo: bool,
-    /// Store how far another topic was copied to the source topic.
+    /// Store how far another topic was copied to the input topic.
     pub stores_source_positions: bool,
     /// Keep [`record_time_ms`](super::processor::Context::record_time_ms) in forwarded records and dead letters.
     pub keeps_record_times: bool,

@@ -9,29 +9,29 @@ use common::{
 };
 
 use super::processor::{Reason, Rejected};
-pub use crate::kafka::fetch::SourceRecord;
+pub use crate::kafka::fetch::InputRecord;
 use crate::kafka::headers::RecordHeaders;
 
-/// A source record with its headers.
+/// An input record with its headers.
 pub struct TaskRecord<'r> {
-    source: &'r SourceRecord<'r>,
+    input: &'r InputRecord<'r>,
     pub(crate) headers: &'r dyn RecordHeaders,
 }
 
 impl<'r> TaskRecord<'r> {
     /// Joins a record and its headers.
     #[inline(always)]
-    pub fn new(source: &'r SourceRecord<'r>, headers: &'r dyn RecordHeaders) -> Self {
-        Self { source, headers }
+    pub fn new(input: &'r InputRecord<'r>, headers: &'r dyn RecordHeaders) -> Self {
+        Self { input, headers }
     }
 }
 
 impl<'r> Deref for TaskRecord<'r> {
-    type Target = SourceRecord<'r>;
+    type Target = InputRecord<'r>;
 
     #[inline(always)]
     fn deref(&self) -> &Self::Target {
-        self.source
+        self.input
     }
 }
 
@@ -71,7 +71,7 @@ pub enum Intake<'a> {
 #[must_use]
 #[inline(always)]
 pub fn inspect<'a>(
-    record: &SourceRecord<'a>,
+    record: &InputRecord<'a>,
     partition: u32,
     partitions: u32,
     limits: RecordLimits,
@@ -156,7 +156,7 @@ mod tests {
     };
 
     fn reason(key: Option<&[u8]>, value: Option<&[u8]>) -> Option<Reason> {
-        let record = SourceRecord {
+        let record = InputRecord {
             offset: 0,
             timestamp_ms: None,
             key,
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn forwards_a_record_to_the_partition_of_its_key() {
-        let record = SourceRecord {
+        let record = InputRecord {
             offset: 0,
             timestamp_ms: None,
             key: Some(b"site"),
@@ -211,7 +211,7 @@ mod tests {
             inspect(&record, right, 12, LIMITS),
             Intake::Process { schema_id: 7, .. }
         ));
-        let large = SourceRecord {
+        let large = InputRecord {
             value: Some(&[0; 17]),
             ..record
         };

@@ -1,4 +1,4 @@
-//! A task: one source partition, its store, its timers and its processor.
+//! A task: one input partition, its store, its timers and its processor.
 //!
 //! A task does no I/O except reads of its own store. Its caller passes in records, the time and the results of commits,
 //! and takes out epochs. The same code runs under a worker and under the test drivers of `engine`.
@@ -22,7 +22,7 @@ use crate::{
         self, Store, StoreError,
         keys::PROCESSOR,
         memory::MemoryPool,
-        origin::{Origin, SourceChange},
+        origin::{InputChange, Origin},
     },
     task::{
         clock_row::{ClockRow, Discontinuity},
@@ -32,7 +32,7 @@ use crate::{
         hooks::TaskProcessor,
         intake::{RecordLimits, TaskRecord},
         objects::Objects,
-        positions::SourcePositions,
+        positions::InputPositions,
         processor::{Context, Failure, TaskRequest, Value as _},
         stores::NamedStores,
         sweep::Sweep,
@@ -77,9 +77,9 @@ pub use epoch_size::EpochSize;
 /// Settings that all tasks of an instance share.
 #[derive(Debug, Clone)]
 pub struct TaskSettings {
-    /// Name of the source topic, for dead letters.
-    pub source_topic: Arc<str>,
-    /// Number of partitions of the application's state. The source topic can have more.
+    /// Name of the input topic, for dead letters.
+    pub input_topic: Arc<str>,
+    /// Number of partitions of the application's state. The input topic can have more.
     pub partitions: u32,
     /// Size limits of a record.
     pub limits: RecordLimits,
@@ -113,7 +113,7 @@ pub trait Schemas {
     fn lookup(&mut self, id: u32) -> Option<Result<Arc<Schema>, String>>;
 }
 
-/// One source partition with its state.
+/// One input partition with its state.
 pub struct Task<P: TaskProcessor> {
     pub(crate) partition: u32,
     settings: TaskSettings,
@@ -130,7 +130,7 @@ pub struct Task<P: TaskProcessor> {
     timers: Timers,
     /// The clock, and what is stored with it.
     pub time: ClockRow,
-    positions: SourcePositions,
+    positions: InputPositions,
     digests: Digests,
 
     // The way to a commit.
@@ -155,7 +155,7 @@ pub struct Task<P: TaskProcessor> {
 }
 
 impl<P: TaskProcessor> Task<P> {
-    /// Creates a task. Its store must be complete; `committed_offset` is the next source record to process.
+    /// Creates a task. Its store must be complete; `committed_offset` is the next input record to process.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
@@ -179,7 +179,7 @@ impl<P: TaskProcessor> Task<P> {
             settings,
             stores: NamedStores::new(Arc::clone(&store)),
             timers: Timers::new(Arc::clone(&store), P::Value::timer_ms),
-            positions: SourcePositions::new(partition, Arc::clone(&store)),
+            positions: InputPositions::new(partition, Arc::clone(&store)),
             store,
             outputs: Outputs::default(),
             original: None,
@@ -207,7 +207,7 @@ impl<P: TaskProcessor> Task<P> {
         self
     }
 
-    /// Sets the topics that the task works with. If the stored offset belongs to an earlier source topic, the task begins
+    /// Sets the topics that the task works with. If the stored offset belongs to an earlier input topic, the task begins
     /// at offset 0.
     pub(crate) fn with_origin(
         mut self,
@@ -215,9 +215,9 @@ impl<P: TaskProcessor> Task<P> {
         now_ms: i64,
     ) -> Result<Self, StoreError> {
         self.positions.connect(origin, now_ms)?;
-        if self.positions.change(self.partition)? == SourceChange::Recreated {
+        if self.positions.change(self.partition)? == InputChange::Recreated {
             tracing::warn!(
-                topic = &*self.settings.source_topic,
+                topic = &*self.settings.input_topic,
                 partition = self.partition,
                 "the topic was deleted and created again; reading it from its beginning"
             );
@@ -234,7 +234,7 @@ impl<P: TaskProcessor> Task<P> {
         &self.store
     }
 
-    /// The source offset to resume from after [`Self::abandon`].
+    /// The input offset to resume from after [`Self::abandon`].
     #[must_use]
     pub fn committed_offset(&self) -> i64 {
         self.epochs.committed_offset
@@ -273,17 +273,17 @@ impl<P: TaskProcessor> Task<P> {
             .unwrap_or(self.epochs.committed_offset)
     }
 
-    /// See [`SourcePositions::inherit`].
+    /// See [`InputPositions::inherit`].
     pub fn after_crash_of(mut self, crashed: &Self) -> Self {
         self.positions.inherit(&crashed.positions);
         self
     }
 
-    pub(crate) fn positions(&self) -> &SourcePositions {
+    pub(crate) fn positions(&self) -> &InputPositions {
         &self.positions
     }
 
-    /// Has this task ever stored an offset of this source partition, which is its own or an added one?
+    /// Has this task ever stored an offset of this input partition, which is its own or an added one?
     ///
     /// # Errors
     /// Fails if the store cannot be read.
@@ -292,7 +292,7 @@ impl<P: TaskProcessor> Task<P> {
         Ok(in_this_epoch || self.positions.has_offset(partition)?)
     }
 
-    /// Goes on at `offset`, because the source partition has no records before it. The next commit stores the offset, so
+    /// Goes on at `offset`, because the input partition has no records before it. The next commit stores the offset, so
     /// that deleted records are counted once.
     pub(crate) fn skip_to(&mut self, partition: u32, offset: i64) {
         if partition == self.partition {
@@ -305,14 +305,14 @@ impl<P: TaskProcessor> Task<P> {
         }
     }
 
-    /// Makes this epoch commit the source offset, even if no record has moved it.
+    /// Makes this epoch commit the input offset, even if no record has moved it.
     pub(crate) fn repeat_offset(&mut self) {
         if self.epochs.committed_offset > 0 {
             self.epochs.next_offset = Some(self.position());
         }
     }
 
-    /// Goes on where a search has found the position in a source partition. If its log `has_changed`, some records may be
+    /// Goes on where a search has found the position in an input partition. If its log `has_changed`, some records may be
     /// read a second time.
     pub(crate) fn resume(&mut self, partition: u32, resume: Resume, has_changed: bool) {
         self.skip_to(partition, resume.next);
@@ -371,7 +371,7 @@ impl<P: TaskProcessor> Task<P> {
     ) -> Self {
         let dead_letters = Schema::parse(1, common::schema::DEAD_LETTER).unwrap();
         let settings = TaskSettings {
-            source_topic: "reports".into(),
+            input_topic: "reports".into(),
             partitions: 1,
             limits: RecordLimits {
                 object_id_bytes: 512,

@@ -1,4 +1,4 @@
-//! What a task stores about its source partitions, besides the offset in its own partition: the offsets in added
+//! What a task stores about its input partitions, besides the offset in its own partition: the offsets in added
 //! partitions, and the bookmarks and topic ids that show whether a log was cut or replaced.
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use crate::store::{
-    SOURCE, Store, StoreError,
-    keys::{added_source_key, bookmark_key},
-    origin::{Origin, SourceChange},
+    INPUT, Store, StoreError,
+    keys::{added_input_key, bookmark_key},
+    origin::{InputChange, Origin},
     rows::Rows,
 };
 
@@ -46,10 +46,10 @@ impl CommandTimes {
     }
 }
 
-/// The row beside the offset of a source partition. Its value is a list of big-endian numbers of 8 bytes.
+/// The row beside the offset of an input partition. Its value is a list of big-endian numbers of 8 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BookmarkRow {
-    /// The offset that was stored with this row. If the source offset differs, this row is outdated.
+    /// The offset that was stored with this row. If the input offset differs, this row is outdated.
     pub next: i64,
     /// The times of the commands that were processed.
     pub commands: CommandTimes,
@@ -98,7 +98,7 @@ fn next_bookmark(numbers: &mut impl Iterator<Item = i64>) -> Option<Bookmark> {
 }
 
 /// The positions of a task, including those of the epoch that is being filled.
-pub(crate) struct SourcePositions {
+pub(crate) struct InputPositions {
     /// The task's own partition.
     own: u32,
     store: Arc<Store>,
@@ -115,7 +115,7 @@ pub(crate) struct SourcePositions {
     saved_commands: [CommandTimes; 2],
 }
 
-impl SourcePositions {
+impl InputPositions {
     pub(super) fn new(own: u32, store: Arc<Store>) -> Self {
         Self {
             own,
@@ -140,26 +140,26 @@ impl SourcePositions {
         match self.stored(self.own)? {
             Some(row) => self.commands = row.commands,
             // Records were processed, but no row has noted their commands.
-            None if self.store.source_offset()? > Some(0) => self.commands.newest_ms = now_ms,
+            None if self.store.input_offset()? > Some(0) => self.commands.newest_ms = now_ms,
             None => {}
         }
-        if self.change(self.own)? == SourceChange::Recreated {
+        if self.change(self.own)? == InputChange::Recreated {
             self.commands.expect_replay();
         }
         self.saved_commands = [self.commands; 2];
         Ok(())
     }
 
-    /// What has happened to the source topic since the offset of `partition` was stored.
-    pub(crate) fn change(&self, partition: u32) -> Result<SourceChange, StoreError> {
-        self.store.source_change(partition, self.origin)
+    /// What has happened to the input topic since the offset of `partition` was stored.
+    pub(crate) fn change(&self, partition: u32) -> Result<InputChange, StoreError> {
+        self.store.input_change(partition, self.origin)
     }
 
     fn stored_offset(&self, partition: u32) -> Result<Option<i64>, StoreError> {
         if partition == self.own {
-            self.store.source_offset()
+            self.store.input_offset()
         } else {
-            self.store.added_source_offset(partition)
+            self.store.added_input_offset(partition)
         }
     }
 
@@ -175,7 +175,7 @@ impl SourcePositions {
     pub(crate) fn bookmark(&self, partition: u32) -> Result<Option<Bookmark>, StoreError> {
         Ok(match self.bookmarks.get(&partition) {
             Some(last) => *last,
-            None if self.change(partition)? == SourceChange::Recreated => None,
+            None if self.change(partition)? == InputChange::Recreated => None,
             None => self.stored(partition)?.and_then(|row| row.last),
         })
     }
@@ -188,7 +188,7 @@ impl SourcePositions {
     pub(crate) fn added_offset(&self, added: u32) -> Result<i64, StoreError> {
         match self.added.get(&added) {
             Some((next, _)) => Ok(*next),
-            None if self.change(added)? == SourceChange::Recreated => Ok(0),
+            None if self.change(added)? == InputChange::Recreated => Ok(0),
             None => Ok(self.stored_offset(added)?.unwrap_or(0)),
         }
     }
@@ -207,12 +207,12 @@ impl SourcePositions {
     pub(super) fn close_epoch(&mut self, own_next: Option<i64>, rows: &mut Rows) {
         let mut moved = SmallVec::<(u32, i64), 4>::new();
         if let Some(next) = own_next {
-            rows.push(&[SOURCE], Some(&next.to_be_bytes()));
+            rows.push(&[INPUT], Some(&next.to_be_bytes()));
             moved.push((self.own, next));
         }
         for (added, (next, changed)) in &mut self.added {
             if std::mem::take(changed) {
-                rows.push(&added_source_key(*added), Some(&next.to_be_bytes()));
+                rows.push(&added_input_key(*added), Some(&next.to_be_bytes()));
                 moved.push((*added, *next));
             }
         }
@@ -272,10 +272,10 @@ mod tests {
         hash: u64::MAX,
     };
 
-    fn opened(store: &Arc<Store>, source: u128) -> SourcePositions {
-        let mut positions = SourcePositions::new(0, Arc::clone(store));
+    fn opened(store: &Arc<Store>, input: u128) -> InputPositions {
+        let mut positions = InputPositions::new(0, Arc::clone(store));
         let changelog = 1;
-        let origin = Some(Origin { source, changelog });
+        let origin = Some(Origin { input, changelog });
         positions.connect(origin, NOW_MS).unwrap();
         positions
     }
@@ -317,7 +317,7 @@ mod tests {
     fn a_bookmark_is_ignored_if_an_earlier_release_has_moved_the_offset() {
         let store = store();
         let offset = 8_i64.to_be_bytes();
-        let row = (&[SOURCE][..], Some(&offset[..]));
+        let row = (&[INPUT][..], Some(&offset[..]));
         store.apply([row], 2, None).unwrap();
         let mut positions = opened(&store, 1);
         assert_eq!(positions.bookmark(0).unwrap(), None);

@@ -142,9 +142,9 @@ pub trait Processor: Send + 'static {
 #[non_exhaustive]
 #[derive(Debug)]
 pub enum Event<'a> {
-    /// A source record with a valid key and a known schema.
+    /// An input record with a valid key and a known schema.
     Record(Record<'a>),
-    /// Any source record, for a processor with [`Processor::RAW_RECORDS`].
+    /// Any input record, for a processor with [`Processor::RAW_RECORDS`].
     Raw(&'a RawRecord<'a>),
     /// A timer that is due. It was already removed from the task's timers. It may be stale: check that the key's value
     /// still has this timer (see [`super::timers`]).
@@ -156,7 +156,7 @@ pub enum Event<'a> {
     },
 }
 
-/// A record of the source topic.
+/// A record of the input topic.
 #[derive(Debug, Clone, Copy)]
 pub struct Record<'a> {
     /// The key: a UTF-8 object id within the length limit.
@@ -227,7 +227,7 @@ pub enum TaskRequest {
 }
 
 impl<V> Context<'_, V> {
-    /// The last time in which nobody could write to the source partition, in ms since 1970. For a timer that came due in
+    /// The last time in which nobody could write to the input partition, in ms since 1970. For a timer that came due in
     /// that time, its end is after [`Self::now_ms`]. A processor that waits for records should then wait longer.
     ///
     /// Outages are detected while the partition has timers. They are remembered for as long as they have lasted, but at

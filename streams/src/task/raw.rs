@@ -9,7 +9,7 @@ use serde::Deserialize;
 use super::{
     RecordWait, Schemas, Task,
     hooks::TaskProcessor,
-    intake::{self, SourceRecord, TaskRecord},
+    intake::{self, InputRecord, TaskRecord},
     processor::{Event, Failure, Reason, Rejected, TaskRequest},
 };
 use crate::kafka::headers::ORIGINAL_KEY;
@@ -17,7 +17,7 @@ use crate::kafka::headers::ORIGINAL_KEY;
 /// Maximum length of a key that is not an object id, in bytes. A forwarded record has it in a header.
 const MAX_KEY_BYTES: usize = 8 << 10;
 
-/// A record of the source topic with any key and any value. [`Processor::RAW_RECORDS`](crate::service::Processor::RAW_RECORDS) has an example.
+/// A record of the input topic with any key and any value. [`Processor::RAW_RECORDS`](crate::service::Processor::RAW_RECORDS) has an example.
 #[non_exhaustive]
 #[derive(Debug, Clone, Copy)]
 pub struct RawRecord<'a> {
@@ -65,7 +65,7 @@ impl<P: TaskProcessor> Task<P> {
     /// The record's key if it is an object id, and the partition that must process the record. Fails if it is too large.
     pub(super) fn raw_target<'r>(
         &self,
-        record: &SourceRecord<'r>,
+        record: &InputRecord<'r>,
     ) -> Result<(Option<&'r [u8]>, u32), Rejected> {
         let limits = self.settings.limits;
         intake::check_size(record.key.unwrap_or_default(), MAX_KEY_BYTES)?;

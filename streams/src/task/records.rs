@@ -8,13 +8,13 @@ use super::{
     Original, ProcessOutcome, RecordWait, Schemas, Task,
     clock::Tick,
     hooks::TaskProcessor,
-    intake::{self, Intake, SourceRecord, TaskRecord},
+    intake::{self, InputRecord, Intake, TaskRecord},
     processor::{Context, Event, Failure, Reason, Record, Rejected, TaskRequest},
     source_position::SourcePosition,
 };
 use crate::store::StoreError;
 
-/// A record that the engine itself has written to the source topic. The processor does not see it.
+/// A record that the engine itself has written to the input topic. The processor does not see it.
 enum OwnRecord {
     Tick(Tick),
     /// How far the copier of `--source-topic` has got.
@@ -25,7 +25,7 @@ enum OwnRecord {
 
 impl OwnRecord {
     #[inline(never)]
-    fn of<P: TaskProcessor>(record: &SourceRecord<'_>) -> Option<Self> {
+    fn of<P: TaskProcessor>(record: &InputRecord<'_>) -> Option<Self> {
         if let Some(tick) = Tick::of(record) {
             return Some(Self::Tick(tick));
         }
@@ -46,7 +46,7 @@ impl<P: TaskProcessor> Task<P> {
     #[inline]
     pub fn process(
         &mut self,
-        record: &SourceRecord<'_>,
+        record: &InputRecord<'_>,
         schemas: &mut impl Schemas,
         now_ms: i64,
     ) -> Result<ProcessOutcome, Failure> {
@@ -60,7 +60,7 @@ impl<P: TaskProcessor> Task<P> {
     #[inline]
     pub fn process_signed(
         &mut self,
-        record: &SourceRecord<'_>,
+        record: &InputRecord<'_>,
         signature: Option<&[u8]>,
         schemas: &mut impl Schemas,
         now_ms: i64,
@@ -214,7 +214,7 @@ impl<P: TaskProcessor> Task<P> {
 
     /// Moves the position past a record of the task's own partition.
     #[inline(always)]
-    pub fn pass(&mut self, record: &SourceRecord<'_>) {
+    pub fn pass(&mut self, record: &InputRecord<'_>) {
         self.epochs.next_offset = Some(record.offset + 1);
         self.time.record_ms = self.time.clock.now_ms;
     }

@@ -1,4 +1,4 @@
-//! How far another topic was copied to the source topic.
+//! How far another topic was copied to the input topic.
 //!
 //! The copier writes its position to partition 0, in the transaction of the copies, and the task stores it. So the position
 //! lasts as long as the state that it belongs to, whatever happens to the copier's consumer group.
@@ -11,7 +11,7 @@ use common::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{intake::SourceRecord, stores::NamedKey};
+use super::{intake::InputRecord, stores::NamedKey};
 use crate::store::Store;
 
 /// The name of the store with a row for each copied topic.
@@ -20,7 +20,7 @@ pub const STORE: &str = "source";
 /// The record with the schema [`SOURCE_POSITION`], and the stored row as JSON.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourcePosition {
-    /// The name of the source topic.
+    /// The name of the input topic.
     pub topic: String,
     /// Kafka's id of the topic, which changes if the topic is created again.
     pub topic_id: Option<String>,
@@ -39,7 +39,7 @@ impl SourcePosition {
 
     /// The position in a record. Like a tick, it is read without the registry.
     #[must_use]
-    pub fn of(record: &SourceRecord<'_>) -> Option<Self> {
+    pub fn of(record: &InputRecord<'_>) -> Option<Self> {
         static SCHEMA: LazyLock<Option<Schema>> =
             LazyLock::new(|| Schema::parse(0, SOURCE_POSITION).ok());
         let value = record.value.filter(|_| record.key == Some(Self::KEY))?;

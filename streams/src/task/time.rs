@@ -8,7 +8,7 @@ use super::{
     Schemas, Task,
     clock_row::{ClockRow, Discontinuity, processor_digest},
     hooks::{ProducerTime, TaskProcessor},
-    intake::SourceRecord,
+    intake::InputRecord,
     legacy,
     processor::{Event, Failure},
     published::{NO_OUTPUT, OutputMark},
@@ -65,7 +65,7 @@ impl<P: TaskProcessor> Task<P> {
             time.note(Discontinuity::EarlierRelease);
         }
         time.processor_digest = processor_digest(self.store.get(&[PROCESSOR])?.as_deref());
-        let stored_offset = self.store.source_offset()?;
+        let stored_offset = self.store.input_offset()?;
         if time.digest != self.digests.committed
             || stored_offset.is_some_and(|offset| offset != time.next_offset)
         {
@@ -129,7 +129,7 @@ impl<P: TaskProcessor> Task<P> {
     #[cold]
     pub(crate) fn producer_time(
         &self,
-        record: &SourceRecord<'_>,
+        record: &InputRecord<'_>,
         schemas: &mut impl Schemas,
     ) -> Option<ProducerTime> {
         let (id, datum) = wire::split(record.value?).ok()?;
@@ -343,7 +343,7 @@ mod tests {
             .concat();
         let key = store::keys::bookmark_key(0);
         let rows = [
-            (&[store::SOURCE][..], Some(&bookmark[..8])),
+            (&[store::INPUT][..], Some(&bookmark[..8])),
             (&key, Some(&bookmark)),
         ];
         task.store.apply(rows, 1, None).unwrap();

@@ -1,4 +1,4 @@
-//! Chooses how long the brokers hold a fetch of the source topic.
+//! Chooses how long the brokers hold a fetch of the input topic.
 //!
 //! librdkafka sends the next fetch as soon as one is answered. A fetch that ends with the first record costs a request for
 //! each batch of an agent. A fetch that collects records must be short, and so costs 20 requests a second even if there are

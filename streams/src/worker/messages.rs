@@ -8,11 +8,11 @@ use crate::store::{Store, origin::Origin};
 pub enum WorkerCommand {
     /// Start a task. Its store must be complete.
     Open {
-        /// The source partition of the task.
+        /// The input partition of the task.
         partition: u32,
         /// The store of the partition.
         store: Arc<Store>,
-        /// The source offset to start from.
+        /// The input offset to start from.
         offset: i64,
     },
     /// Commit the current epoch and close the task of this partition.
@@ -20,8 +20,8 @@ pub enum WorkerCommand {
     /// Abort transactions that this worker's producer, or an earlier one with its transactional id, left open on this
     /// partition.
     AbortHanging(u32),
-    /// What the brokers say about the source topic at the moment.
-    Source {
+    /// What the brokers say about the input topic at the moment.
+    Input {
         /// Number of partitions. It grows if an operator adds some.
         partitions: u32,
         /// Id of the topic, if known.
@@ -40,7 +40,7 @@ pub enum WorkerEvent {
     /// The worker has ended and closed its tasks; uncommitted changes are discarded. Includes the reason, or `None` if
     /// the worker was asked to end.
     Ended(Option<String>),
-    /// Why the worker cannot process source records at the moment; `None` when it is ready again.
+    /// Why the worker cannot process input records at the moment; `None` when it is ready again.
     Obstacle(Option<String>),
     /// The worker has ended, and a new worker would fail too, for example because the disk is full. The instance must
     /// end. Includes the reason.

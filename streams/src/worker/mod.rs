@@ -18,7 +18,7 @@ use rdkafka::consumer::Consumer as _;
 
 use crate::{
     kafka::fetch::{self, Fetcher},
-    metrics::{RECORDS_CONSUMED, SOURCE_LAG},
+    metrics::{INPUT_LAG, RECORDS_CONSUMED},
     store::{Store, StoreError},
     task::{EpochSize, Task, epoch::Epoch, hooks::TaskProcessor, processor::Failure},
     threads::spawn_thread,
@@ -40,6 +40,7 @@ pub mod commit;
 pub(crate) mod copy_progress;
 mod epoch_memory;
 mod fetch_mode;
+mod input;
 mod messages;
 mod output_check;
 mod position;
@@ -49,7 +50,6 @@ mod running;
 pub(crate) mod schedule;
 mod settings;
 mod skew;
-mod source;
 mod stall;
 mod ticks;
 pub(crate) mod time;
@@ -78,7 +78,7 @@ pub(crate) struct Lag(metrics::Gauge);
 
 impl Lag {
     pub(crate) fn of(partition: u32) -> Self {
-        Self(metrics::gauge!(SOURCE_LAG, "partition" => partition.to_string()))
+        Self(metrics::gauge!(INPUT_LAG, "partition" => partition.to_string()))
     }
 
     pub(crate) fn set(&self, records: i64) {
@@ -89,7 +89,7 @@ impl Lag {
 
 struct Worker<P: TaskProcessor> {
     settings: WorkerSettings<P>,
-    source: source::SourceConsumer,
+    input: input::InputConsumer,
     tasks: BTreeMap<u32, RunningTask<P>>,
     requests: mpsc::SyncSender<(CommitRequest, CommitOptions)>,
     outcomes: mpsc::Receiver<CommitOutcome>,
@@ -119,7 +119,7 @@ struct Worker<P: TaskProcessor> {
     /// Is the worker far behind the end of its partitions?
     behind: bool,
     catch_up: catch_up::CatchUpScheduler,
-    /// Does the source topic lack the next record of a partition, because of its retention or a cut?
+    /// Does the input topic lack the next record of a partition, because of its retention or a cut?
     offset_is_missing: bool,
     /// While the worker catches up, partitions take turns. Has the turn of a partition ended in this epoch?
     turn_ended: bool,
@@ -201,7 +201,7 @@ impl<P: TaskProcessor> Worker<P> {
             .kafka
             .consumer(&settings.transactional_id, &settings.application_id);
         let mut config = consumer.clone();
-        // If the next offset no longer exists, source records were deleted before they were read. librdkafka must then
+        // If the next offset no longer exists, input records were deleted before they were read. librdkafka must then
         // return an error, and not skip them silently.
         config.set("auto.offset.reset", "error");
         fetch::bound_queue(&mut config, settings.queue_bytes);
@@ -229,7 +229,7 @@ impl<P: TaskProcessor> Worker<P> {
         )?;
         committer.initialise(&settings.pulse)?;
         let tuner = FetchTuner::new(config).filter(|_| options.adapts_to_load);
-        let source = source::SourceConsumer::new(fetcher, tuner, &settings)
+        let input = input::InputConsumer::new(fetcher, tuner, &settings)
             .context("cannot look up the ids of the topics")?;
         let store_access = committer.store_access();
         let (requests, received) = mpsc::sync_channel(1);
@@ -240,7 +240,7 @@ impl<P: TaskProcessor> Worker<P> {
         let time = time::Timekeeper::start(options.time.clone(), &settings)?;
         let mut watchdog = Watchdog::default();
         watchdog.watch("committer".into(), settings.commit_pulse.clone());
-        report(WorkerEvent::Ready(source.origin()));
+        report(WorkerEvent::Ready(input.origin()));
         let readiness = readiness::Readiness::new(settings.failure.clone());
         Ok(Self {
             memory: EpochMemory::new(
@@ -255,7 +255,7 @@ impl<P: TaskProcessor> Worker<P> {
             ),
             outputs: output_check::OutputCheck::new(&settings, options.abort_hanging.clone()),
             settings,
-            source,
+            input,
             tasks: BTreeMap::new(),
             requests,
             outcomes,
@@ -374,10 +374,10 @@ impl<P: TaskProcessor> Worker<P> {
                 offset,
             } => self.open(partition, store, offset),
             WorkerCommand::Close(partition) => {
-                self.source.note_unread(&mut self.tasks)?;
+                self.input.note_unread(&mut self.tasks)?;
                 self.commit_all()?;
                 if let Some(running) = self.tasks.remove(&partition) {
-                    self.source.remove(partition)?;
+                    self.input.remove(partition)?;
                     running.task.store().flush()?;
                 }
                 self.settings.last_outputs.forget(partition);
@@ -388,9 +388,9 @@ impl<P: TaskProcessor> Worker<P> {
                 self.commit_all()?;
                 self.request(CommitRequest::AbortHanging(partition))
             }
-            WorkerCommand::Source { partitions, id } => {
-                self.source.check_id(id)?;
-                self.source.grow(partitions, &self.tasks)
+            WorkerCommand::Input { partitions, id } => {
+                self.input.check_id(id)?;
+                self.input.grow(partitions, &self.tasks)
             }
         }
     }
@@ -410,8 +410,8 @@ impl<P: TaskProcessor> Worker<P> {
             offset,
         )?
         .with_layout(Arc::clone(&self.settings.layout))
-        .with_origin(self.source.origin(), now_ms())?;
-        self.source.assign(partition, &task)?;
+        .with_origin(self.input.origin(), now_ms())?;
+        self.input.assign(partition, &task)?;
         let mut running = RunningTask::new(partition, task);
         if let Some(outputs) = &self.outputs {
             outputs.begin(&mut running);
@@ -424,7 +424,7 @@ impl<P: TaskProcessor> Worker<P> {
 
     /// Commits everything and writes the stores to disk.
     fn finish(&mut self) -> Result<(), WorkerError> {
-        self.source.note_unread(&mut self.tasks)?;
+        self.input.note_unread(&mut self.tasks)?;
         self.commit_all()?;
         for running in self.tasks.values() {
             running.task.store().flush()?;
@@ -466,7 +466,7 @@ impl<P: TaskProcessor> Worker<P> {
         false
     }
 
-    /// Waits for the commit under way, and reads the source again from there.
+    /// Waits for the commit under way, and reads the input again from there.
     fn discard_epoch(&mut self) -> Result<(), WorkerError> {
         while self.committing {
             self.settings.pulse.beat();
@@ -478,7 +478,7 @@ impl<P: TaskProcessor> Worker<P> {
     /// Lets time pass on all partitions, also on those without reports.
     fn keep_time(&mut self) {
         self.time
-            .poll(&mut self.tasks, &self.source, &self.settings, now_ms());
+            .poll(&mut self.tasks, &self.input, &self.settings, now_ms());
     }
 
     /// Starts new tasks, and processes the records that had to wait, for example for their schema.
@@ -553,10 +553,10 @@ impl<P: TaskProcessor> Worker<P> {
         if !self.readiness.is_due() {
             return Ok(());
         }
-        let positions = self.source.unpaused(&self.tasks)?;
+        let positions = self.input.unpaused(&self.tasks)?;
         for (partition, position) in &positions {
             if let Some(running) = self.tasks.get_mut(partition)
-                && !self.source.check.doubts(*partition)
+                && !self.input.check.doubts(*partition)
             {
                 running.set_position(position.next, Instant::now());
             }
@@ -565,7 +565,7 @@ impl<P: TaskProcessor> Worker<P> {
         let waiting = self.tasks.iter().filter_map(|(partition, running)| {
             Some((running.waiting_since?.elapsed(), *partition))
         });
-        let lost = self.source.check.obstacle().or_else(|| {
+        let lost = self.input.check.obstacle().or_else(|| {
             let mut tasks = self.tasks.values();
             tasks.find_map(|one| one.check.as_ref()?.obstacle())
         });
@@ -582,7 +582,7 @@ impl<P: TaskProcessor> Worker<P> {
 
     /// Do records arrive all the time, and does the worker keep up with them?
     fn is_steady(&self) -> bool {
-        !self.behind && self.source.fetch_mode() == FetchMode::Batched
+        !self.behind && self.input.fetch_mode() == FetchMode::Batched
     }
 
     /// The size of the epoch that is being filled.
@@ -661,7 +661,7 @@ impl<P: TaskProcessor> Worker<P> {
             .values_mut()
             .filter(|running| is_all || running.is_urgent(&self.options.waiters));
         let tasks = Vec::from_iter(chosen.filter_map(|running| {
-            let is_confirmed = !self.source.check.doubts(running.partition);
+            let is_confirmed = !self.input.check.doubts(running.partition);
             running.close_epoch(scope, is_confirmed, now)
         }));
         if tasks.is_empty() && !is_all {
@@ -792,13 +792,13 @@ impl<P: TaskProcessor> Worker<P> {
         }
     }
 
-    /// Discards all uncommitted changes and reads the source again from the last committed offsets.
+    /// Discards all uncommitted changes and reads the input again from the last committed offsets.
     fn rewind(&mut self) -> Result<(), WorkerError> {
         self.tasks.values_mut().for_each(RunningTask::abandon);
         self.schedule.refill(Instant::now());
         for (partition, running) in &self.tasks {
-            self.source.unassign(*partition)?;
-            self.source.assign(*partition, &running.task)?;
+            self.input.unassign(*partition)?;
+            self.input.assign(*partition, &running.task)?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Decides whether a worker is ready, that is, can process source records. Otherwise, the instance is not ready either.
+//! Decides whether a worker is ready, that is, can process input records. Otherwise, the instance is not ready either.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Reads source records in batches, and pauses partitions that have to wait.
+//! Reads input records in batches, and pauses partitions that have to wait.
 
 use std::{
     collections::BTreeMap,
@@ -8,13 +8,13 @@ use std::{
 use rdkafka::error::RDKafkaErrorCode;
 
 use super::{
-    INTERVALS_WHILE_BEHIND, RunningTask, Worker, WorkerError, position::PositionCheck,
-    source::reader_of, stall::StallDetector, waiting::WaitingRecord,
+    INTERVALS_WHILE_BEHIND, RunningTask, Worker, WorkerError, input::reader_of,
+    position::PositionCheck, stall::StallDetector, waiting::WaitingRecord,
 };
 use crate::{
     kafka::{
         LOOK_AHEAD,
-        fetch::{Batch, Fetched, Message, Messages, SourceRecord},
+        fetch::{Batch, Fetched, InputRecord, Message, Messages},
     },
     task::{EpochSize, hooks::TaskProcessor, intake::TaskRecord, lookup::SchemaLookup},
 };
@@ -33,13 +33,13 @@ impl<P: TaskProcessor> Worker<P> {
     pub(super) fn read(&mut self, timeout: Duration) -> Result<(), WorkerError> {
         let before = self.pending();
         let batch = if self.is_steady() {
-            self.source.fetcher.next_response(timeout, self.batch)
+            self.input.fetcher.next_response(timeout, self.batch)
         } else {
-            self.source.fetcher.next_few(timeout, self.batch)
+            self.input.fetcher.next_few(timeout, self.batch)
         };
         let mut reader = BatchReader {
             tasks: &mut self.tasks,
-            check: &mut self.source.check,
+            check: &mut self.input.check,
             lookup: &mut self.settings.lookup,
             stalls: &mut self.stalls,
             offset_is_missing: &mut self.offset_is_missing,
@@ -63,17 +63,17 @@ impl<P: TaskProcessor> Worker<P> {
         if self.behind || self.offset_is_missing {
             return Ok(());
         }
-        self.source
+        self.input
             .adapt_fetches(after.records > before.records, &self.tasks)
     }
 
-    /// If the source topic lacks the next record of a partition, finds out where that partition can continue.
+    /// If the input topic lacks the next record of a partition, finds out where that partition can continue.
     fn find_missing_offsets(&mut self) -> Result<(), WorkerError> {
-        if self.source.check.has_doubts() {
-            self.offset_is_missing |= self.source.is_record_overdue();
+        if self.input.check.has_doubts() {
+            self.offset_is_missing |= self.input.is_record_overdue();
         }
         if self.offset_is_missing {
-            self.offset_is_missing = !self.source.check_offsets(&mut self.tasks)?;
+            self.offset_is_missing = !self.input.check_offsets(&mut self.tasks)?;
         }
         Ok(())
     }
@@ -81,15 +81,15 @@ impl<P: TaskProcessor> Worker<P> {
     /// Continues the partitions whose position a search has found. This can commit, so the sizes of the epoch from before
     /// the call are no longer valid.
     pub(super) fn resume_found(&mut self) -> Result<(), WorkerError> {
-        if !self.source.check.has_doubts() {
+        if !self.input.check.has_doubts() {
             return Ok(());
         }
-        let found = self.source.check.poll();
+        let found = self.input.check.poll();
         if found.is_empty() {
             return Ok(());
         }
         for (partition, resume, has_changed) in found {
-            self.source.check.forget(partition);
+            self.input.check.forget(partition);
             let reader = reader_of(partition, self.settings.task.partitions);
             if let Some(running) = self.tasks.get_mut(&reader) {
                 running.task.resume(partition, resume, has_changed);
@@ -104,7 +104,7 @@ impl<P: TaskProcessor> Worker<P> {
         let topic = &self.settings.names.reports;
         let timeout = self.settings.commit_interval * INTERVALS_WHILE_BEHIND;
         let lags = self.tasks.iter().filter_map(|(partition, running)| {
-            let end = self.source.fetcher.last_known_end(topic, *partition)?;
+            let end = self.input.fetcher.last_known_end(topic, *partition)?;
             // Set the metric even before the first record is read: an open transaction may hold back all unread
             // records.
             running.lag.set(end - running.task.committed_offset());
@@ -145,7 +145,7 @@ impl<P: TaskProcessor> Worker<P> {
             if pause == running.paused {
                 continue;
             }
-            self.source.set_paused(*partition, pause)?;
+            self.input.set_paused(*partition, pause)?;
             running.paused = pause;
             if let Some((_, at)) = &mut running.read {
                 // The timeout that `lags` checks starts again, because a paused partition delivers nothing.
@@ -164,7 +164,7 @@ struct BatchReader<'w, P: TaskProcessor> {
     lookup: &'w mut SchemaLookup,
     stalls: &'w mut StallDetector,
     offset_is_missing: &'w mut bool,
-    /// The number of partitions of the state. The source topic has more if some were added later.
+    /// The number of partitions of the state. The input topic has more if some were added later.
     state_partitions: u32,
     now_ms: i64,
     now: Instant,
@@ -218,7 +218,7 @@ impl<P: TaskProcessor> BatchReader<'_, P> {
         if code == RDKafkaErrorCode::AutoOffsetReset {
             *self.offset_is_missing = true;
         } else {
-            tracing::debug!(?code, text, "source");
+            tracing::debug!(?code, text, "input");
             self.stalls.on_error(text);
         }
     }
@@ -226,7 +226,7 @@ impl<P: TaskProcessor> BatchReader<'_, P> {
     /// Returns `false` for the record that only confirms a partition's bookmark, and for all records of a partition
     /// whose position is being searched.
     #[inline(always)]
-    fn admit(&mut self, partition: u32, message: Message<'_>, record: &SourceRecord<'_>) -> bool {
+    fn admit(&mut self, partition: u32, message: Message<'_>, record: &InputRecord<'_>) -> bool {
         !self.check.has_doubts()
             || self
                 .check
@@ -240,7 +240,7 @@ impl<P: TaskProcessor> BatchReader<'_, P> {
         &mut self,
         partition: u32,
         message: Message<'_>,
-        record: &SourceRecord<'_>,
+        record: &InputRecord<'_>,
     ) -> Result<bool, WorkerError> {
         if let Some(running) = self.tasks.get_mut(&partition) {
             running.read = Some((record.offset + 1, self.now));

@@ -111,7 +111,7 @@ impl<P: TaskProcessor> RunningTask<P> {
         self.closed_records == 0 && self.task.pending().records > 0
     }
 
-    /// Closes the task's epoch; `None` if it is empty. An offset is repeated only if it `is_confirmed` by the source topic.
+    /// Closes the task's epoch; `None` if it is empty. An offset is repeated only if it `is_confirmed` by the input topic.
     pub(super) fn close_epoch(
         &mut self,
         scope: CommitScope,

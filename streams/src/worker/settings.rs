@@ -73,9 +73,9 @@ pub struct WorkerSettings<P> {
     pub commit_pulse: Pulse,
     /// Counts the heartbeats of this instance that were read back from the topic `instances`.
     pub answers: Pulse,
-    /// Current number of partitions of the source topic. It is larger than [`TaskSettings::partitions`], the number
+    /// Current number of partitions of the input topic. It is larger than [`TaskSettings::partitions`], the number
     /// of partitions of the state, if an operator has added some.
-    pub source_partitions: u32,
+    pub input_partitions: u32,
     /// Why the previous worker with this transactional id has ended; `None` if it was asked to end.
     pub failure: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! Detects source partitions that have unread reports and deliver none.
+//! Detects input partitions that have unread reports and deliver none.
 //!
 //! A quiet partition looks the same to a consumer as one that the broker cannot read, because librdkafka hides some errors
 //! and retries. So the worker asks the brokers about each partition that stands still. They answer with the last stable
@@ -86,7 +86,7 @@ impl PartitionStall {
     }
 }
 
-/// Watches the source partitions of a worker.
+/// Watches the input partitions of a worker.
 pub(super) struct StallDetector {
     client: Arc<kafka::Consumer>,
     topic: String,

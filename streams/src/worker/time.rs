@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use super::{
     RunningTask, WorkerSettings,
     copy_progress::CopyProgress,
+    input::InputConsumer,
     skew::{MAX_SKEW_MS, Readings, RecordTime, SkewJudge},
-    source::SourceConsumer,
     ticks::{AwaitedCopies, TickNeed, start_writer},
 };
 use crate::{
@@ -24,7 +24,7 @@ use crate::{
         clock::{MAX_GAP_MS, TICK_INTERVAL_MS, Tick},
         clock_row::Discontinuity,
         hooks::TaskProcessor,
-        intake::SourceRecord,
+        intake::InputRecord,
     },
 };
 
@@ -87,7 +87,7 @@ impl PartitionTime {
     pub(super) fn advance(
         &mut self,
         task: &mut Task<impl TaskProcessor>,
-        record: &SourceRecord<'_>,
+        record: &InputRecord<'_>,
         has_append_time: bool,
         schemas: &mut impl Schemas,
         wall_ms: i64,
@@ -114,7 +114,7 @@ impl PartitionTime {
     fn advance_without_append_time(
         &mut self,
         task: &mut Task<impl TaskProcessor>,
-        record: &SourceRecord<'_>,
+        record: &InputRecord<'_>,
         schemas: &mut impl Schemas,
         wall_ms: i64,
     ) {
@@ -135,7 +135,7 @@ impl PartitionTime {
     fn advance_in_doubt(
         &mut self,
         task: &mut Task<impl TaskProcessor>,
-        record: &SourceRecord<'_>,
+        record: &InputRecord<'_>,
         now: Readings,
         schemas: &mut impl Schemas,
     ) {
@@ -310,7 +310,7 @@ impl Timekeeper {
     pub(super) fn poll<P: TaskProcessor>(
         &mut self,
         tasks: &mut BTreeMap<u32, RunningTask<P>>,
-        source: &SourceConsumer,
+        input: &InputConsumer,
         settings: &WorkerSettings<P>,
         wall_ms: i64,
     ) {
@@ -322,16 +322,16 @@ impl Timekeeper {
         let copied_ms = dates_copies.then(|| self.copied.complete_ms(settings.task.partitions));
         // While the copier is behind, agents may be unable to write to its topic. Without ticks, the log shows that as an outage.
         let may_tick = self.copied.copied_ms() >= Some(wall_ms - TICK_INTERVAL_MS);
-        let after_markers = LazyCell::new(|| source.fetcher.positions());
+        let after_markers = LazyCell::new(|| input.fetcher.positions());
         let is_read = |partition: u32, next_offset: i64| {
-            let end = source
+            let end = input
                 .fetcher
                 .last_known_end(&settings.names.reports, partition)?;
             Some(next_offset >= end || after_markers.get(&partition) >= Some(&end))
         };
         for (partition, running) in tasks {
             let is_known =
-                !source.check.doubts(*partition) && running.task.next_timer_ms() > i64::MIN;
+                !input.check.doubts(*partition) && running.task.next_timer_ms() > i64::MIN;
             let Some(is_own_read) = is_read(*partition, running.next_offset()).filter(|_| is_known)
             else {
                 continue;
@@ -352,7 +352,7 @@ impl Timekeeper {
                 let next_offset = task.positions().added_offset(added).unwrap_or_default();
                 is_read(added, next_offset) == Some(true)
             };
-            if source.added_to(*partition).all(is_added_read) {
+            if input.added_to(*partition).all(is_added_read) {
                 time.note_forwarded(task, is_at_end);
             }
             if task.time().clock.awaits_copies() {

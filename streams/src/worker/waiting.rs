@@ -11,7 +11,7 @@ use crate::{
         RecordWait, Schemas as _,
         clock_row::Discontinuity,
         hooks::TaskProcessor,
-        intake::{SourceRecord, TaskRecord},
+        intake::{InputRecord, TaskRecord},
         lookup::SchemaLookup,
         processor::{Failure, Reason, Rejected},
     },
@@ -101,7 +101,7 @@ impl<P: TaskProcessor> RunningTask<P> {
     pub(super) fn take(
         &mut self,
         message: Message<'_>,
-        record: &SourceRecord<'_>,
+        record: &InputRecord<'_>,
         lookup: &mut SchemaLookup,
         now_ms: i64,
     ) -> Result<bool, Failure> {
@@ -133,7 +133,7 @@ impl<P: TaskProcessor> RunningTask<P> {
     fn enqueue(
         &mut self,
         message: Message<'_>,
-        record: &SourceRecord<'_>,
+        record: &InputRecord<'_>,
         lookup: &mut SchemaLookup,
         now_ms: i64,
     ) -> Result<(), Failure> {
@@ -187,7 +187,7 @@ impl<P: TaskProcessor> RunningTask<P> {
         let Some(framed) = waiting.frame(lookup) else {
             return Ok(false);
         };
-        let record = SourceRecord {
+        let record = InputRecord {
             offset: waiting.bookmark.offset,
             timestamp_ms: waiting.timestamp_ms,
             key: waiting.key.as_deref(),

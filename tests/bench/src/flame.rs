@@ -103,7 +103,7 @@ fn traceable() -> Variant {
 
 async fn drain(lab: &Lab, variant: &Variant, load: &Load, svg: &Path) -> Result<()> {
     let app = lab.application("flame")?;
-    lab.source_topic(&app).await?;
+    lab.reports_topic(&app).await?;
     let sender = Sender::to(&app).await?;
     let now_ms = jiff::Timestamp::now().as_millisecond();
     tokio::task::block_in_place(|| sender.send_all(load.reports(now_ms)))?;

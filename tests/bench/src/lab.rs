@@ -96,15 +96,15 @@ impl Lab {
     ///
     /// # Errors
     /// The broker refuses to create the topic.
-    pub async fn source_topic(&self, app: &Application) -> Result<()> {
-        self.source_topic_of(app, PARTITIONS).await
+    pub async fn reports_topic(&self, app: &Application) -> Result<()> {
+        self.reports_topic_of(app, PARTITIONS).await
     }
 
-    /// Like [`Self::source_topic`], with this number of partitions.
+    /// Like [`Self::reports_topic`], with this number of partitions.
     ///
     /// # Errors
     /// The broker refuses to create the topic.
-    pub async fn source_topic_of(&self, app: &Application, partitions: u32) -> Result<()> {
+    pub async fn reports_topic_of(&self, app: &Application, partitions: u32) -> Result<()> {
         let config = vec![("message.timestamp.type", "LogAppendTime")];
         self.create_topic(&TopicNames::of(app.id()).reports, partitions, config)
             .await

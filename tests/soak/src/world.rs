@@ -15,7 +15,7 @@ use e2e::api::Cluster;
 use parking_lot::Mutex;
 use test_servers::{Kafka, KafkaOptions, Registry};
 
-use crate::checker::source::{Limits, Reader};
+use crate::checker::input::{Limits, Reader};
 use crate::checker::{Checker, Place};
 use crate::generator::{FOREIGN_PARTITIONS, HEAVY, History, Schemas, Shape, bad, foreign_topic};
 use crate::instance::Instance;

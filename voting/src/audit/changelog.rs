@@ -15,7 +15,7 @@ use streams::{
     task::{
         Original, Schemas, TaskSettings,
         clock_row::{ClockRow, Discontinuity, processor_digest},
-        intake::SourceRecord,
+        intake::InputRecord,
         processor::Reason,
         rules_id::RulesId,
     },
@@ -274,17 +274,17 @@ impl<'i, S: Scenario, I: ReplayInput<S>> ChangelogReplay<'i, S, I> {
 
     fn feed(&mut self, replay: &mut Replay<S>, end: i64) -> anyhow::Result<()> {
         while let Some((record, refusal)) = self.input.next_before(end)? {
-            let (source, at_ms) = (
-                source_record(&record),
+            let (fetched, at_ms) = (
+                input_record(&record),
                 record.timestamp_ms.unwrap_or_default(),
             );
             let original = self.input.original();
             match refusal {
-                None => replay.feed_marked(&source, original, at_ms, self.input)?,
+                None => replay.feed_marked(&fetched, original, at_ms, self.input)?,
                 Some(reason) if reason.precedes_processing() => {
-                    replay.skip(&source, original, at_ms)?;
+                    replay.skip(&fetched, original, at_ms)?;
                 }
-                Some(_) => replay.refuse(&source, original, at_ms, self.input)?,
+                Some(_) => replay.refuse(&fetched, original, at_ms, self.input)?,
             }
         }
         Ok(())
@@ -349,8 +349,8 @@ impl<'i, S: Scenario, I: ReplayInput<S>> ChangelogReplay<'i, S, I> {
 
 /// A record as a task gets it.
 #[must_use]
-pub fn source_record(record: &TopicRecord) -> SourceRecord<'_> {
-    SourceRecord {
+pub fn input_record(record: &TopicRecord) -> InputRecord<'_> {
+    InputRecord {
         offset: record.offset,
         timestamp_ms: record.timestamp_ms,
         key: record.key.as_deref(),

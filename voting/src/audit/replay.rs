@@ -18,7 +18,7 @@ use streams::{
         clock::Tick,
         clock_row::ClockRow,
         epoch::{Destination, TaskEpoch},
-        intake::{SourceRecord, TaskRecord},
+        intake::{InputRecord, TaskRecord},
         processor::{Failure, Value as _},
         timers,
     },
@@ -66,7 +66,7 @@ pub(super) enum ReplayedValue {
 
 /// Is this a record that only lets time pass?
 #[must_use]
-pub fn is_tick(record: &SourceRecord<'_>) -> bool {
+pub fn is_tick(record: &InputRecord<'_>) -> bool {
     Tick::of(record).is_some() || Tick::is_stripped(record)
 }
 
@@ -107,7 +107,7 @@ impl<S: Scenario> Replay<S> {
         })
     }
 
-    /// Creates a replay that goes on from these rows of a changelog at the source offset `offset`, and keeps its outputs.
+    /// Creates a replay that goes on from these rows of a changelog at the input offset `offset`, and keeps its outputs.
     pub(super) fn resume(
         processor: ScenarioProcessor<S>,
         partition: u32,
@@ -156,7 +156,7 @@ impl<S: Scenario> Replay<S> {
     /// The store or the scenario fails, or `schemas` does not answer at once.
     pub fn feed(
         &mut self,
-        record: &SourceRecord<'_>,
+        record: &InputRecord<'_>,
         at_ms: i64,
         schemas: &mut impl Schemas,
     ) -> Result<(), Failure> {
@@ -166,7 +166,7 @@ impl<S: Scenario> Replay<S> {
     /// Like [`Self::feed`]. `original` is set if the record is a copy.
     pub fn feed_marked(
         &mut self,
-        record: &SourceRecord<'_>,
+        record: &InputRecord<'_>,
         original: Option<Original>,
         at_ms: i64,
         schemas: &mut impl Schemas,
@@ -194,7 +194,7 @@ impl<S: Scenario> Replay<S> {
     /// Passes a record that the service's processor has refused. It only brings its object up to date.
     pub(super) fn refuse(
         &mut self,
-        record: &SourceRecord<'_>,
+        record: &InputRecord<'_>,
         original: Option<Original>,
         at_ms: i64,
         schemas: &mut impl Schemas,
@@ -208,7 +208,7 @@ impl<S: Scenario> Replay<S> {
     /// Passes a record that has never reached the service's processor. Only its time counts.
     pub(super) fn skip(
         &mut self,
-        record: &SourceRecord<'_>,
+        record: &InputRecord<'_>,
         original: Option<Original>,
         at_ms: i64,
     ) -> Result<(), Failure> {

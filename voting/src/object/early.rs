@@ -13,7 +13,7 @@ const MAX_SERIES: usize = 1_000;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SignedReport {
     /// The hashes of the agent id and of the check id.
-    source: (u64, u64),
+    sender: (u64, u64),
     dated_ms: i64,
     sequence: i64,
     /// Is it dated in the future?
@@ -23,7 +23,7 @@ pub(crate) struct SignedReport {
 impl SignedReport {
     pub(crate) fn new(agent_id: &str, check_id: &str, order: (i64, i64), is_early: bool) -> Self {
         Self {
-            source: (xxh3_64(agent_id.as_bytes()), xxh3_64(check_id.as_bytes())),
+            sender: (xxh3_64(agent_id.as_bytes()), xxh3_64(check_id.as_bytes())),
             dated_ms: order.0,
             sequence: order.1,
             is_early,
@@ -48,7 +48,8 @@ pub(crate) struct EarlyReports(Vec<Series>);
 /// The early reports about one check of one agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Series {
-    source: (u64, u64),
+    #[serde(rename = "source")]
+    sender: (u64, u64),
     first_ms: i64,
     last_ms: i64,
     highest_sequence: i64,
@@ -58,7 +59,7 @@ impl EarlyReports {
     /// A report with an earlier time than the whole series is new if its agent's clock was set right. If it is still early, it
     /// would extend the series into the present.
     pub(crate) fn judge(&self, report: SignedReport) -> Novelty {
-        let Some(series) = self.0.iter().find(|one| one.source == report.source) else {
+        let Some(series) = self.0.iter().find(|one| one.sender == report.sender) else {
             let is_full = report.is_early && self.0.len() >= MAX_SERIES;
             return if is_full {
                 Novelty::MayBeCopy
@@ -79,14 +80,14 @@ impl EarlyReports {
 
     /// Remembers an early report that has counted.
     pub(crate) fn add(&mut self, report: SignedReport) {
-        match self.0.iter_mut().find(|one| one.source == report.source) {
+        match self.0.iter_mut().find(|one| one.sender == report.sender) {
             Some(series) => {
                 series.first_ms = series.first_ms.min(report.dated_ms);
                 series.last_ms = series.last_ms.max(report.dated_ms);
                 series.highest_sequence = series.highest_sequence.max(report.sequence);
             }
             None => self.0.push(Series {
-                source: report.source,
+                sender: report.sender,
                 first_ms: report.dated_ms,
                 last_ms: report.dated_ms,
                 highest_sequence: report.sequence,
@@ -104,7 +105,7 @@ impl EarlyReports {
     pub(crate) fn latest_times(&self) -> impl Iterator<Item = (u64, i64)> {
         self.0
             .iter()
-            .map(|series| (series.source.0, series.last_ms))
+            .map(|series| (series.sender.0, series.last_ms))
     }
 
     /// Size in memory, in bytes.

@@ -59,7 +59,7 @@ pub use clocks::check_time;
 /// By default, a report counts for at most a week, whatever it says; in ms.
 const MAX_VALIDITY_MS: i64 = 7 * 86_400_000;
 
-/// Decodes the records of the source topic and encodes states. Shared by all tasks.
+/// Decodes the records of the input topic and encodes states. Shared by all tasks.
 #[derive(Debug)]
 pub struct Codecs<S: Scenario> {
     pub(crate) report: Decoder<S::Report>,

@@ -8,9 +8,9 @@ use common::{kafka::bookmark::Bookmark, schema::MutesInForce};
 use serde::{Deserialize, Serialize};
 use streams::{
     store::{
-        SOURCE,
+        INPUT,
         digest::Digest,
-        keys::{CLOCK, PROCESSOR, added_source_key, bookmark_key},
+        keys::{CLOCK, PROCESSOR, added_input_key, bookmark_key},
         origin::Origin,
         rows::Row,
     },
@@ -93,8 +93,8 @@ impl ExportedPartition {
         };
         for (key, value) in rows {
             let partition = match key[..] {
-                [SOURCE] => number,
-                [SOURCE, a, b, c, d] => u32::from_be_bytes([a, b, c, d]),
+                [INPUT] => number,
+                [INPUT, a, b, c, d] => u32::from_be_bytes([a, b, c, d]),
                 _ => continue,
             };
             let next_offset = i64::from_be_bytes(value[..].try_into()?);
@@ -130,7 +130,7 @@ impl ExportedPartition {
         };
         let bookmark = row(&bookmark_key(number)).and_then(BookmarkRow::decode);
         (time.digest, time.processor_digest) == (digest, processor_digest(row(&[PROCESSOR])))
-            && row(&[SOURCE]) == Some(&time.next_offset.to_be_bytes())
+            && row(&[INPUT]) == Some(&time.next_offset.to_be_bytes())
             && bookmark.is_some_and(|row| row.next == time.next_offset)
     }
 
@@ -302,28 +302,25 @@ impl ImportTarget<'_> {
         schema_ids.for_each(|id| time.note_schema(id));
         let mut rows = BTreeMap::from([(vec![PROCESSOR], own)]);
         time.encode(rows.entry(vec![CLOCK]).or_default());
-        let sources = self.partitions.max(self.first_offsets.len().try_into()?);
-        for source in (number..sources).step_by(self.partitions as usize) {
+        let inputs = self.partitions.max(self.first_offsets.len().try_into()?);
+        for input in (number..inputs).step_by(self.partitions as usize) {
             let mut bookmark = BookmarkRow {
-                next: self.next_offset(source),
+                next: self.next_offset(input),
                 commands: from.commands,
-                last: self.position(source).and_then(|found| found.last_record),
+                last: self.position(input).and_then(|found| found.last_record),
             };
             // The records of an added partition were forwarded, so the replay finds them in their own partitions.
-            let forwarded = self
-                .replays
-                .get(source as usize)
-                .filter(|_| source != number);
+            let forwarded = self.replays.get(input as usize).filter(|_| input != number);
             if let Some(end) = forwarded.filter(|end| end.next_offset > bookmark.next) {
                 (bookmark.next, bookmark.last) = (end.next_offset, None);
             }
-            let key = if source == number {
-                vec![SOURCE]
+            let key = if input == number {
+                vec![INPUT]
             } else {
-                added_source_key(source)
+                added_input_key(input)
             };
             rows.insert(key, bookmark.next.to_be_bytes().to_vec());
-            bookmark.encode(rows.entry(bookmark_key(source).to_vec()).or_default());
+            bookmark.encode(rows.entry(bookmark_key(input).to_vec()).or_default());
         }
         let digest = Digest {
             rows: digest,

@@ -15,7 +15,7 @@ use streams::{
     },
 };
 use voting::{
-    agents::changes::ChangeId, audit::changelog::source_record, object::Object,
+    agents::changes::ChangeId, audit::changelog::input_record, object::Object,
     processor::ScenarioProcessor, scenario::Scenario,
 };
 
@@ -48,7 +48,7 @@ impl<S: Scenario> TwinRun<S> {
         while self.task.fire_due()? {}
         // As the next tick would, this makes a commit that tells `verify` that no timer is left.
         if let Some(last) = last {
-            self.task.pass(&source_record(last));
+            self.task.pass(&input_record(last));
         }
         self.commit()?;
         self.commit()?;
@@ -112,7 +112,7 @@ impl<S: Scenario> Twins<S> {
         cache_bytes: usize,
         rules_id: u64,
     ) -> anyhow::Result<Task<ScenarioProcessor<S>>> {
-        let offset = store.source_offset()?.unwrap_or(0);
+        let offset = store.input_offset()?.unwrap_or(0);
         let settings = TaskSettings {
             objects: MemoryPool::of(cache_bytes),
             ..self.driver.settings.clone()
@@ -144,7 +144,7 @@ impl<S: Scenario> Twins<S> {
             .as_mut()
             .map_or(0, |random| random.pick(&[2, 10, 50]));
         let mut rules_id = 0;
-        while let Some(record) = log.get(next).map(source_record) {
+        while let Some(record) = log.get(next).map(input_record) {
             if self.new_rules.is_some() && rules_id != NEW_RULES && next == log.len() / 2 {
                 run.settle(log[..next].last())?;
                 rules_id = NEW_RULES;

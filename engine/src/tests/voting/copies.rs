@@ -1,7 +1,7 @@
 //! A copied or forwarded report takes effect at the time of its original.
 
 use common::schema::{CheckFields, Incident};
-use streams::task::{Original, clock::Tick, intake::SourceRecord};
+use streams::task::{Original, clock::Tick, intake::InputRecord};
 use voting::audit::replay::Replay;
 
 use super::*;
@@ -85,7 +85,7 @@ fn incidents(log: Vec<(i64, Entry)>) -> Vec<(String, Incident)> {
                 (Tick::KEY.to_vec(), tick.to_json().into_bytes(), None)
             }
         };
-        let record = SourceRecord {
+        let record = InputRecord {
             offset,
             timestamp_ms: Some(at_ms),
             key: Some(&key),

@@ -51,9 +51,9 @@ impl TemplateSet {
         })
     }
 
-    fn add(&mut self, name: &'static str, source: String) -> Result<()> {
-        self.for_text.add_template_owned(name, source.clone())?;
-        Ok(self.for_html.add_template_owned(name, source)?)
+    fn add(&mut self, name: &'static str, template: String) -> Result<()> {
+        self.for_text.add_template_owned(name, template.clone())?;
+        Ok(self.for_html.add_template_owned(name, template)?)
     }
 
     fn render(&self, name: &str, view: &TemplateData) -> Result<String> {
@@ -104,8 +104,8 @@ impl MailTemplates {
 
     fn add(&mut self, config: &Config, name: &'static str, path: &Path) -> Result<()> {
         const SENTENCE: &str = "Something is wrong";
-        let source = common::process::text::read(path)?;
-        self.templates.add(name, source)?;
+        let template = common::process::text::read(path)?;
+        self.templates.add(name, template)?;
         let mut shows_sentences = name != SUBJECT;
         for sample in samples(Notice::test("", &Routes::default(), 0)) {
             let mut view = TemplateData::of(config, &sample);

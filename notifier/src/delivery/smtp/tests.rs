@@ -266,8 +266,8 @@ async fn a_token_is_read_at_each_login() {
     .await;
     let file = tempfile::NamedTempFile::new().unwrap();
     let path = file.path().display();
-    for source in [format!("file={path}"), format!("command=cat {path}")] {
-        let client = server.client(&["--smtp-user=ann", &format!("--smtp-token-{source}")]);
+    for provider in [format!("file={path}"), format!("command=cat {path}")] {
+        let client = server.client(&["--smtp-user=ann", &format!("--smtp-token-{provider}")]);
         for (token, expected) in [
             ("", Some("it is empty")),
             ("old", Some("535 5.7.3")),
@@ -281,7 +281,7 @@ async fn a_token_is_read_at_each_login() {
                 (Err(why), Some(expected)) => {
                     assert!(why.answer.detail.contains(expected), "{why:?}");
                 }
-                (other, _) => panic!("{source} {token}: {:?}", other.err()),
+                (other, _) => panic!("{provider} {token}: {:?}", other.err()),
             }
         }
     }

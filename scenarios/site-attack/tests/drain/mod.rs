@@ -17,7 +17,7 @@ use streams::{
     task::{
         ProcessOutcome, Schemas, Task, TaskSettings,
         epoch::TaskEpoch,
-        intake::{RecordLimits, SourceRecord},
+        intake::{InputRecord, RecordLimits},
     },
 };
 use voting::{
@@ -70,7 +70,7 @@ impl<S: Scenario> Drain<S> {
         let codecs = Codecs::new(Encoder::new(parse(2, schema::STATE))).expect("a record schema");
         let codecs = codecs.with_registry(registry);
         let settings = TaskSettings {
-            source_topic: "reports".into(),
+            input_topic: "reports".into(),
             partitions: 1,
             limits: RecordLimits {
                 object_id_bytes: 512,
@@ -140,7 +140,7 @@ impl<S: Scenario> Drain<S> {
         for batch in reports.chunks(1000) {
             while self.task.fire_timers(self.now_ms).expect("timers fire") {}
             for (key, value, signature) in batch {
-                let record = SourceRecord {
+                let record = InputRecord {
                     offset: self.offset,
                     timestamp_ms: None,
                     key: Some(key),

@@ -33,7 +33,7 @@ use streams::{
         query::{ClusterView, InstanceView, TaskView},
         tests::TestInstance,
     },
-    kafka::fetch::SourceRecord,
+    kafka::fetch::InputRecord,
     store::{Store, StoreResources, memory::MemoryPool},
     task::{self, Task, epoch::Destination, intake::RecordLimits},
 };
@@ -375,7 +375,7 @@ fn work(
     let names = TopicNames::of(SiteAttackScenario::name());
     let registered = schemas();
     let settings = task::TaskSettings {
-        source_topic: names.reports.as_str().into(),
+        input_topic: names.reports.as_str().into(),
         partitions: 1,
         limits: RecordLimits {
             object_id_bytes: 512,
@@ -422,7 +422,7 @@ fn work(
         let Some(Ok(message)) = consumer.poll(Duration::from_millis(20)) else {
             continue;
         };
-        let record = SourceRecord {
+        let record = InputRecord {
             offset: message.offset(),
             timestamp_ms: message.timestamp().to_millis(),
             key: message.key(),

@@ -153,7 +153,7 @@ impl<'a> Batch<'a> {
         let letter = dead_letter(
             original.topic,
             original.message.partition().unsigned_abs(),
-            &original.as_source_record(),
+            &original.as_input_record(),
             why.clone(),
             now_ms(),
         );

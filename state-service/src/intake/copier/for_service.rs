@@ -77,7 +77,7 @@ impl ForService {
 
     /// The topic may be the reports topic of another application, whose commands, ticks and positions are not for this one.
     fn skips(&self, original: &Original<'_>) -> bool {
-        let record = original.as_source_record();
+        let record = original.as_input_record();
         if record.value.is_none() {
             return !self.takes_tombstones || record.key == Some(tick::KEY);
         }

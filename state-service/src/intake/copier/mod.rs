@@ -89,7 +89,7 @@ impl TopicCopier {
     async fn copy_when_owner(&self) -> Infallible {
         let ended = Shutdown::new();
         let _ends_the_thread = ended.clone().drop_guard();
-        let schemas = schemas::SourceSchemas::new(self.registry.clone());
+        let schemas = schemas::OriginalSchemas::new(self.registry.clone());
         loop {
             let copier = self.clone();
             let ended = ended.clone();

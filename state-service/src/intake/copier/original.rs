@@ -5,7 +5,7 @@ use std::sync::Arc;
 use common::avro::Schema;
 use engine::scenario::ForeignRecord;
 use rdkafka::{Message as _, message::BorrowedMessage};
-use streams::kafka::fetch::SourceRecord;
+use streams::kafka::fetch::InputRecord;
 
 use super::write_time::WriteTime;
 
@@ -38,8 +38,8 @@ impl Original<'_> {
         (self.message.partition(), self.message.offset())
     }
 
-    pub(super) fn as_source_record(&self) -> SourceRecord<'_> {
-        SourceRecord {
+    pub(super) fn as_input_record(&self) -> InputRecord<'_> {
+        InputRecord {
             offset: self.message.offset(),
             timestamp_ms: self.time.timestamp_ms,
             key: self.message.key(),

@@ -19,7 +19,7 @@ use super::{
     original::{Framing, Original},
     position::CopyPosition,
     queues::SourceQueues,
-    schemas::SourceSchemas,
+    schemas::OriginalSchemas,
     topic::{Offsets, has_reached},
 };
 
@@ -36,7 +36,7 @@ pub(super) struct OrderedReader<'q> {
     queues: &'q SourceQueues,
     /// Finds the times of records whose timestamps are wrong.
     meaning: Box<dyn Meaning>,
-    schemas: SourceSchemas,
+    schemas: OriginalSchemas,
     merge: Merge<Original<'q>>,
     /// For each partition, the last record that was returned, until its position has a bookmark of it.
     returned: Vec<Option<Original<'q>>>,
@@ -54,7 +54,7 @@ impl<'q> OrderedReader<'q> {
     pub(super) fn new(
         queues: &'q SourceQueues,
         meaning: Box<dyn Meaning>,
-        schemas: SourceSchemas,
+        schemas: OriginalSchemas,
     ) -> Self {
         let starts = queues.partitions.iter().map(|partition| {
             let read_until_ms = queues.topics[partition.topic].read_until_ms;

@@ -22,13 +22,13 @@ use crate::intake::sources::JsonSchemas;
 
 /// Clones share their lookups, and remember the registry's answers.
 #[derive(Clone)]
-pub(super) struct SourceSchemas {
+pub(super) struct OriginalSchemas {
     registry: Registry,
     lookup: SchemaLookup,
     json: JsonSchemas,
 }
 
-impl SourceSchemas {
+impl OriginalSchemas {
     /// Must be called in a tokio runtime.
     pub(super) fn new(registry: Registry) -> Self {
         Self {

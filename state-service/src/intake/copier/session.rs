@@ -25,7 +25,7 @@ use super::{
     position::CopyPosition,
     queues::SourceQueues,
     reader::OrderedReader,
-    schemas::SourceSchemas,
+    schemas::OriginalSchemas,
     topic::{SourceTopic, TopicContext, has_reached, max_message_bytes},
 };
 
@@ -44,7 +44,7 @@ const USUAL_BATCH_BYTES: usize = 1_000_000;
 
 pub(super) struct CopySession<'a> {
     copier: &'a TopicCopier,
-    schemas: SourceSchemas,
+    schemas: OriginalSchemas,
     /// Does this instance still own partition 0?
     is_mine: &'a dyn Fn() -> bool,
     producer: kafka::Producer,
@@ -95,7 +95,7 @@ impl<'a> CopySession<'a> {
     /// Returns without an error if this instance does not own partition 0, or if a source topic has changed.
     pub(super) fn run(
         copier: &'a TopicCopier,
-        schemas: SourceSchemas,
+        schemas: OriginalSchemas,
         is_mine: &'a dyn Fn() -> bool,
     ) -> anyhow::Result<()> {
         if !is_mine() {
@@ -126,7 +126,7 @@ impl<'a> CopySession<'a> {
 
     fn connect(
         copier: &'a TopicCopier,
-        schemas: SourceSchemas,
+        schemas: OriginalSchemas,
         is_mine: &'a dyn Fn() -> bool,
     ) -> anyhow::Result<Self> {
         let max_message_bytes =

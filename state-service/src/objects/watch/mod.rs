@@ -4,6 +4,6 @@
 pub(crate) mod feed;
 mod lookback;
 pub(crate) mod position;
-pub(crate) mod source;
+pub(crate) mod snapshot_reader;
 mod transitions;
 pub(crate) mod watcher;

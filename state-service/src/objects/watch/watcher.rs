@@ -12,7 +12,8 @@ use serde_json::json;
 use tokio::{sync::watch, task::JoinHandle};
 
 use super::{
-    feed::TransitionFeed, position::FeedPosition, source::SnapshotSource, transitions::event,
+    feed::TransitionFeed, position::FeedPosition, snapshot_reader::SnapshotReader,
+    transitions::event,
 };
 use crate::{
     budget::{HttpBudget, PAGE_BYTES, Reserved},
@@ -51,7 +52,7 @@ pub(crate) enum WatchError {
 }
 
 /// A client that watches.
-pub(crate) struct Watcher<S: SnapshotSource> {
+pub(crate) struct Watcher<S: SnapshotReader> {
     objects: Arc<S>,
     feed: Arc<TransitionFeed>,
     budget: Arc<HttpBudget>,
@@ -96,7 +97,7 @@ impl<T> Drop for PageTask<T> {
     }
 }
 
-impl<S: SnapshotSource> Watcher<S> {
+impl<S: SnapshotReader> Watcher<S> {
     /// Begins after the event `last`; without one, with a snapshot of the states.
     pub(crate) async fn start(
         objects: Arc<S>,
@@ -323,7 +324,7 @@ impl<S: SnapshotSource> Watcher<S> {
 }
 
 /// While Kafka or the schema registry does not answer, this instance may miss transitions.
-fn is_up_to_date<S: SnapshotSource>(objects: &S, feed: &TransitionFeed) -> bool {
+fn is_up_to_date<S: SnapshotReader>(objects: &S, feed: &TransitionFeed) -> bool {
     objects.cluster().query.is_connected() && !feed.is_waiting()
 }
 

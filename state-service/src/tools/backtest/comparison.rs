@@ -8,7 +8,7 @@ use common::{
 };
 use serde::Serialize;
 
-use super::{foreign::RecordCounts, rules::UsedRules, sources::ReplayResult};
+use super::{foreign::RecordCounts, inputs::ReplayResult, rules::UsedRules};
 use crate::tools::offline::time;
 
 /// The text lists at most this number of incidents of each kind.

@@ -37,6 +37,7 @@ use crate::{
 
 mod comparison;
 mod foreign;
+mod inputs;
 mod logs;
 mod picture;
 mod recorded;
@@ -45,13 +46,12 @@ mod samples;
 mod sorted_replay;
 mod sorter;
 mod source_topics;
-mod sources;
 mod warm_up;
 
 use comparison::Comparison;
 use foreign::ForeignReader;
+use inputs::ReplayResult;
 use rules::UsedRules;
-use sources::ReplayResult;
 
 /// Memory for the objects of one replay, in bytes.
 const OBJECTS_BYTES: usize = 32 << 20;
@@ -269,7 +269,7 @@ fn run<S: Scenario>(
         return findings.check();
     }
     let read = match &config.recording {
-        Some(path) => sources::recording(&factory, path, config.since, config.until)
+        Some(path) => inputs::recording(&factory, path, config.since, config.until)
             .with_context(|| path.display().to_string())?,
         None => replay_topics(&factory, config, has_flag(args, "--source-topic"))?,
     };
@@ -304,7 +304,7 @@ fn replay_topics<'f, S: Scenario>(
     let settings = SourceSetting::others(&config.source_topics, reports);
     if settings.is_empty() || !is_asked && application.open(reports).is_ok() {
         let from_ms = warm_up::begin_ms(factory, since_ms, config.warm_up)?;
-        return sources::topic(factory, from_ms, since_ms..until_ms);
+        return inputs::topic(factory, from_ms, since_ms..until_ms);
     }
     let foreign = ForeignReader::new(factory, &settings, &config.logs.hooks::<S>()?)?;
     let warm_up_ms = factory.earlier_ms().max(config.warm_up.map_or(0, as_ms));
@@ -366,7 +366,7 @@ impl<S: Scenario> ReplayFactory<'_, S> {
 
     fn replay(&self, side: usize, partition: u32, partitions: u32) -> anyhow::Result<Replay<S>> {
         let settings = task::TaskSettings {
-            source_topic: self.application.names.reports.as_str().into(),
+            input_topic: self.application.names.reports.as_str().into(),
             partitions,
             limits: self.limits,
             dead_letters: encoder(schema::DEAD_LETTER)?,

@@ -3,13 +3,13 @@
 use std::ops::Range;
 
 use engine::scenario::Scenario;
-use streams::kafka::fetch::SourceRecord;
+use streams::kafka::fetch::InputRecord;
 use voting::audit::replay::Replay;
 
 use super::{
     ReplayFactory,
+    inputs::{BlockingLookup, ReplayResult},
     sorter::{RecordedReport, ReportSorter},
-    sources::{BlockingLookup, ReplayResult},
 };
 
 /// Memory for sorting, in bytes. It holds about four million reports.
@@ -61,7 +61,7 @@ impl<'f, S: Scenario> SortedReplay<'f, S> {
         let mut schemas = BlockingLookup(&self.factory.application.registry);
         while let Some(report) = self.sorter.pop(is_at_end) {
             let at_ms = report.observed_at_ms;
-            let record = SourceRecord {
+            let record = InputRecord {
                 offset: i64::try_from(self.reports)?,
                 timestamp_ms: Some(at_ms),
                 key: Some(report.object.as_bytes()),

@@ -16,9 +16,9 @@ use engine::scenario::{ForeignRecord, Scenario};
 use super::{
     ReplayFactory,
     foreign::{ForeignReader, RecordCounts},
+    inputs::ReplayResult,
     sorted_replay::SortedReplay,
     sorter::RecordedReport,
-    sources::ReplayResult,
 };
 use crate::{
     intake::{

@@ -14,7 +14,7 @@ use common::{
 };
 use serde_json::json;
 
-use super::{DeadLettersConfig, Place, StoredLetter, schemas::SourceSchemas};
+use super::{DeadLettersConfig, Place, StoredLetter, schemas::OriginalSchemas};
 use crate::tools::offline::{OfflineApp, time};
 
 /// The text lists at most this number of dead letters.
@@ -78,7 +78,7 @@ pub(super) fn text(config: &DeadLettersConfig, application: &OfflineApp) -> anyh
 
 pub(super) fn json(config: &DeadLettersConfig, application: &OfflineApp) -> anyhow::Result<()> {
     let mut out = io::BufWriter::new(io::stdout().lock());
-    let mut schemas = SourceSchemas::new(application);
+    let mut schemas = OriginalSchemas::new(application);
     config.read(application, |stored| {
         let framed = schemas.resolve(&stored)?;
         let record =

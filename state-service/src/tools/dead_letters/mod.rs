@@ -7,7 +7,7 @@ use clap::{Parser, builder::PossibleValuesParser};
 use common::{
     avro::{
         Decoder,
-        wire::{SOURCE_SCHEMA_HEADER, SchemaRef},
+        wire::{ORIGINAL_SCHEMA_HEADER, SchemaRef},
     },
     kafka::{native::last_header, record::TopicRecord, signature},
     process::{
@@ -87,7 +87,7 @@ impl fmt::Display for Place {
 }
 
 /// The headers of the original record.
-struct SourceHeaders {
+struct OriginalHeaders {
     all: Option<OwnedHeaders>,
     /// The schema of a value that has no frame.
     schema: Option<SchemaRef>,
@@ -98,7 +98,7 @@ struct SourceHeaders {
 struct StoredLetter {
     place: Place,
     letter: DeadLetter,
-    headers: SourceHeaders,
+    headers: OriginalHeaders,
 }
 
 impl DeadLettersConfig {
@@ -118,9 +118,9 @@ impl DeadLettersConfig {
         let (mut missing, mut records) = (BTreeSet::from_iter(&self.places), 0);
         topic.start((0..).zip(offsets))?;
         while let Some((record, headers)) = topic.next_message(|message| {
-            let headers = SourceHeaders {
+            let headers = OriginalHeaders {
                 all: message.headers().map(BorrowedHeaders::detach),
-                schema: last_header(message, SOURCE_SCHEMA_HEADER).and_then(SchemaRef::of_header),
+                schema: last_header(message, ORIGINAL_SCHEMA_HEADER).and_then(SchemaRef::of_header),
                 signature: last_header(message, signature::HEADER).map(<[u8]>::to_vec),
             };
             (TopicRecord::of(message), headers)

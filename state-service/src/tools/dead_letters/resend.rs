@@ -19,7 +19,7 @@ use rdkafka::{
 use streams::task::is_truncated;
 use tokio::runtime::Handle;
 
-use super::{DeadLettersConfig, Place, StoredLetter, schemas::SourceSchemas};
+use super::{DeadLettersConfig, Place, StoredLetter, schemas::OriginalSchemas};
 use crate::tools::offline::OfflineApp;
 
 /// Reports are written when they have this number, or this size in bytes.
@@ -63,7 +63,7 @@ impl OriginalReport {
     /// `name` is the full name of the scenario's report schema. Without one, all records but commands count as reports.
     fn of(
         stored: &StoredLetter,
-        schemas: &mut SourceSchemas<'_>,
+        schemas: &mut OriginalSchemas<'_>,
         name: Option<&str>,
     ) -> anyhow::Result<Result<Self, SkipReason>> {
         if is_truncated(&stored.letter) {
@@ -85,7 +85,7 @@ impl OriginalReport {
         let mut headers = stored.headers.all.clone();
         if stored.headers.schema.is_some() && found.is_some() {
             // The value has its frame now. rdkafka cannot remove a header, but the last one with a name counts.
-            let (key, value) = (wire::SOURCE_SCHEMA_HEADER, None::<&[u8]>);
+            let (key, value) = (wire::ORIGINAL_SCHEMA_HEADER, None::<&[u8]>);
             headers = headers.map(|all| all.insert(Header { key, value }));
         }
         Ok(Ok(Self {
@@ -173,7 +173,7 @@ pub(super) fn run(
     };
     // A report that is refused again gets a second dead letter. Without `seen`, each run would double their number.
     let (hasher, mut seen, mut copies) = (RandomState::new(), HashSet::new(), 0_u64);
-    let (mut schemas, mut skipped) = (SourceSchemas::new(application), BTreeMap::new());
+    let (mut schemas, mut skipped) = (OriginalSchemas::new(application), BTreeMap::new());
     let read = config.read(application, |stored| {
         let name = schema.as_ref().map(|one| &*one.name);
         let original = match name.is_some() && stored.letter.topic != application.names.reports {

@@ -13,13 +13,13 @@ use common::{
 use super::StoredLetter;
 use crate::tools::offline::OfflineApp;
 
-pub(super) struct SourceSchemas<'a> {
+pub(super) struct OriginalSchemas<'a> {
     application: &'a OfflineApp,
     /// An unknown schema causes many dead letters, so the registry is asked only once.
     unknown: HashSet<SchemaRef>,
 }
 
-impl<'a> SourceSchemas<'a> {
+impl<'a> OriginalSchemas<'a> {
     pub(super) fn new(application: &'a OfflineApp) -> Self {
         Self {
             application,

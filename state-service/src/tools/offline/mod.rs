@@ -26,7 +26,7 @@ use common::{
 };
 use engine::service::Reason;
 use serde::de::DeserializeOwned;
-use streams::kafka::fetch::SourceRecord;
+use streams::kafka::fetch::InputRecord;
 use tokio::runtime::Handle;
 
 use crate::server::manifest::ManifestStore;
@@ -237,7 +237,7 @@ pub(crate) struct RejectedRecords(HashMap<(u32, i64, u64), Reason>);
 
 impl RejectedRecords {
     /// `None` if the record has no dead letter.
-    pub(crate) fn reason_of(&self, partition: u32, record: &SourceRecord<'_>) -> Option<Reason> {
+    pub(crate) fn reason_of(&self, partition: u32, record: &InputRecord<'_>) -> Option<Reason> {
         if self.0.is_empty() {
             return None;
         }

@@ -6,7 +6,7 @@ use anyhow::Result;
 use common::avro::wire;
 use streams::task::source_position::SourcePosition;
 use voting::{
-    audit::{changelog::source_record, replay::is_tick},
+    audit::{changelog::input_record, replay::is_tick},
     snapshot::ExportedPartition,
 };
 
@@ -25,8 +25,8 @@ pub(super) fn has_ordered_records(
     let mut schemas = BTreeMap::new();
     while let Some(record) = reports.next_record()? {
         let value = record.value.as_deref().unwrap_or_default();
-        let source = source_record(&record);
-        if is_tick(&source) || SourcePosition::of(&source).is_some() {
+        let fetched = input_record(&record);
+        if is_tick(&fetched) || SourcePosition::of(&fetched).is_some() {
             continue;
         }
         if !votes {

@@ -249,10 +249,11 @@ impl<'a> Replacement<'a> {
         Ok(export.without_added_partitions(self.facts.assigned))
     }
 
-    /// Where [`Self::keep_old_state`] puts the old state. That is never the imported file `source`.
-    pub(super) fn path_of_old_state(&self, source: Option<&Path>) -> Result<PathBuf> {
+    /// Where [`Self::keep_old_state`] puts the old state. That is never the imported file `imported`.
+    pub(super) fn path_of_old_state(&self, imported: Option<&Path>) -> Result<PathBuf> {
         let path = self.own_file("replaced")?;
-        if source.is_some_and(|source| source.canonicalize().ok() == path.canonicalize().ok()) {
+        if imported.is_some_and(|imported| imported.canonicalize().ok() == path.canonicalize().ok())
+        {
             return self.own_file("undone");
         }
         Ok(path)
@@ -261,7 +262,7 @@ impl<'a> Replacement<'a> {
     /// Exports the old state, unless an interrupted run has left its export. Returns the path, or `None` if the state is incomplete.
     pub(super) fn keep_old_state<K: StateKind>(
         &self,
-        source: Option<&Path>,
+        imported: Option<&Path>,
     ) -> Result<Option<PathBuf>> {
         let found = self.application;
         let unfinished = self.facts.unfinished.as_ref();
@@ -278,7 +279,7 @@ impl<'a> Replacement<'a> {
             }
             return Ok(None);
         }
-        let path = self.path_of_old_state(source)?;
+        let path = self.path_of_old_state(imported)?;
         let saved = self.export::<K>().and_then(|export| {
             copies::set_aside(&path)?;
             export.save(&path)

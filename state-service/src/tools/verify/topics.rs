@@ -16,7 +16,7 @@ use streams::{
 use tokio::runtime::Handle;
 use voting::{
     audit::{
-        changelog::{ChangelogReplay, ReplayInput, ReplayedPartition, source_record},
+        changelog::{ChangelogReplay, ReplayInput, ReplayedPartition, input_record},
         comparison::{ComparisonScope, Publication, PublishedRecords},
         replay::is_tick,
     },
@@ -100,10 +100,10 @@ impl<S: Scenario> ReplayInput<S> for Reports<'_, S> {
         let Some(record) = self.ahead.take_if(|record| record.offset < end) else {
             return Ok(None);
         };
-        let source = source_record(&record);
-        self.reports += u64::from(!is_tick(&source));
+        let fetched = input_record(&record);
+        self.reports += u64::from(!is_tick(&fetched));
         self.count();
-        let refusal = self.rejected.reason_of(self.partition, &source);
+        let refusal = self.rejected.reason_of(self.partition, &fetched);
         Ok(Some((record, refusal)))
     }
 
@@ -209,7 +209,7 @@ impl<S: Scenario> ApplicationCheck<'_, S> {
         partitions: u32,
     ) -> anyhow::Result<ReplayedPartition> {
         let settings = TaskSettings {
-            source_topic: self.application.names.reports.as_str().into(),
+            input_topic: self.application.names.reports.as_str().into(),
             partitions,
             // The dead letters say what the service has refused.
             limits: RecordLimits {

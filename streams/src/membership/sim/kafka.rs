@@ -50,7 +50,7 @@ pub(super) enum Payload {
     Plan(Box<Plan>),
 }
 
-/// One commit to a partition. It continues at the changelog position `changelog`, and adds one. The source position is
+/// One commit to a partition. It continues at the changelog position `changelog`, and adds one. The input position is
 /// a row of the changelog (`docs/adr/0006-the-source-position-is-a-row.md`), so one number stands for both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Piece {

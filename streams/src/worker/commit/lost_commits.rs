@@ -6,7 +6,7 @@
 //! (`docs/adr/0010-what-was-committed-is-looked-for.md`).
 //!
 //! After an abort, the committer therefore checks that the records of the previous commit are still there. If changelog
-//! rows are lost, their source records are processed again, because the source position is one of the rows. Lost
+//! rows are lost, their input records are processed again, because the input position is one of the rows. Lost
 //! outputs would not be written again, so [`LastOutputs`] keeps the last outputs of each partition, and a new worker
 //! publishes them if they are missing.
 

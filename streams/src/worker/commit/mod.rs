@@ -1,6 +1,6 @@
 //! The committer: one thread with one transactional producer for each worker.
 //!
-//! The committer writes the changelog rows, outputs and source offsets of an epoch in one transaction. After the
+//! The committer writes the changelog rows, outputs and input offsets of an epoch in one transaction. After the
 //! commit, it writes the rows to the stores. At the same time, the worker fills the next epoch.
 
 use std::{
@@ -372,7 +372,7 @@ impl Committer {
         }
     }
 
-    /// Writes an epoch to Kafka in one transaction: changelog rows, outputs and source offsets, all or nothing.
+    /// Writes an epoch to Kafka in one transaction: changelog rows, outputs and input offsets, all or nothing.
     fn transaction(&mut self, epoch: &Epoch) -> Result<(), (ErrorAction, String)> {
         self.producer.forget_deliveries();
         self.call_with_retries("begin", |producer, _| producer.begin_transaction())?;

@@ -115,7 +115,7 @@ impl Sent<'_> {
                     Some(archive) => (archive, None),
                     None => continue,
                 },
-                Destination::Source { partition } => (topics.reports, Some(partition)),
+                Destination::Input { partition } => (topics.reports, Some(partition)),
             };
             let partition = partition.map(kafka_partition);
             let mut from = range.start;

@@ -98,7 +98,7 @@ pub async fn run(lab: &Lab, args: &Args) -> Result<()> {
 async fn outcome(lab: &Lab, variant: &Variant, reports: &[SiteAttackReport]) -> Result<Outcome> {
     eprintln!("{}: sending {} reports", variant.name, reports.len());
     let app = lab.application(&format!("check-{}", variant.name))?;
-    lab.source_topic(&app).await?;
+    lab.reports_topic(&app).await?;
     let sender = Sender::to(&app).await?;
     sender.send_all(reports.iter().cloned())?;
     let mut instance = variant.start(lab, &app, "a")?;

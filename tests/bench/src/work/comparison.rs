@@ -49,7 +49,7 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
 
 async fn fill(lab: &Lab, variant: &Variant, objects: usize) -> Result<Application> {
     let app = lab.application("comparison")?;
-    lab.source_topic_of(&app, 1).await?;
+    lab.reports_topic_of(&app, 1).await?;
     let sender = Sender::to(&app).await?;
     let reports = Load::sweep(objects).reports(jiff::Timestamp::now().as_millisecond());
     tokio::task::block_in_place(|| sender.send_all(reports))?;

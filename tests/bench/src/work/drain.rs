@@ -163,7 +163,7 @@ impl<'v> Plan<'v> {
     /// written.
     pub(crate) async fn drain(self, lab: &Lab) -> Result<Values> {
         let app = lab.application("drain")?;
-        lab.source_topic_of(&app, self.partitions).await?;
+        lab.reports_topic_of(&app, self.partitions).await?;
         let sender = Sender::to(&app).await?;
         let now_ms = jiff::Timestamp::now().as_millisecond();
         tokio::task::block_in_place(|| {

@@ -39,7 +39,7 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
 
 async fn measure(lab: &Lab, variant: &Variant) -> Result<Values> {
     let app = lab.application("idle")?;
-    lab.source_topic(&app).await?;
+    lab.reports_topic(&app).await?;
     let mut instance = variant.start(lab, &app, "a")?;
     instance.ready().await?;
     tokio::time::sleep(SETTLE).await;

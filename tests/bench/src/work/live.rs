@@ -140,7 +140,7 @@ impl LiveLoad {
 
     pub(super) async fn measure(self, lab: &Lab, variant: &Variant) -> Result<Values> {
         let app = lab.application("live")?;
-        lab.source_topic(&app).await?;
+        lab.reports_topic(&app).await?;
         disk_is_quiet();
         let mut instances = Vec::new();
         for name in &["a", "b"][..self.instances] {

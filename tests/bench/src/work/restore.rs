@@ -114,7 +114,7 @@ impl Prepared {
     /// state folder, and sends further reports, a tenth of the number of objects.
     pub(super) async fn new(lab: &Lab, variant: Variant, objects: usize) -> Result<Self> {
         let app = lab.application("restore")?;
-        lab.source_topic(&app).await?;
+        lab.reports_topic(&app).await?;
         let count = objects as u64;
         let every = Load::sweep(objects);
         let more = Load::uniform(count, objects, 10).after(&every);

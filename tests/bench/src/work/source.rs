@@ -47,7 +47,7 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
 async fn measure(lab: &Lab, variant: &Variant, load: &Load) -> Result<Values> {
     let app = lab.application("source")?;
     let source = format!("{}.probes", app.id());
-    lab.source_topic(&app).await?;
+    lab.reports_topic(&app).await?;
     lab.topic(&source, PARTITIONS).await?;
     let variant = match variant.system {
         System::Ours => variant.clone().with("source-topic", &source),

@@ -56,7 +56,7 @@ pub async fn run(run: &mut Run<'_>) -> Result<()> {
 /// The votes of three agents for each object expire in the same millisecond. Measures until each object has a new state.
 async fn mass_expiry(lab: &Lab, variant: &Variant, votes: u64) -> Result<Values> {
     let app = lab.application("expiry")?;
-    lab.source_topic(&app).await?;
+    lab.reports_topic(&app).await?;
     let (mut instance, sender) = (variant.start(lab, &app, "a")?, Sender::to(&app).await?);
     instance.ready().await?;
     let (objects, topics) = (votes / 3, app.topics()?);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use common::schema::DeadLetter;
 use e2e::topics::Record;
 
-use super::{Class, Finding, source::Judged};
+use super::{Class, Finding, input::Judged};
 
 const CHECK: &str = "dead letters";
 

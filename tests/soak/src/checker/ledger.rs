@@ -8,7 +8,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use e2e::topics::Record;
 
-use super::{Class, Finding, source::Judged};
+use super::{Class, Finding, input::Judged};
 
 const CHECK: &str = "source";
 

@@ -4,8 +4,8 @@
 //! The checker runs while nothing is written and all records are processed. Each comparison has its own file, and
 //! returns [`Finding`]s. All records are kept in memory, so that each round reads only the new ones.
 //!
-//! - `offsets`: every source record was processed.
-//! - [`ledger`]: the source topic has every record that was written to it.
+//! - `offsets`: every input record was processed.
+//! - [`ledger`]: the reports topic has every record that was written to it.
 //! - `copies`: each report in the foreign topic was copied once.
 //! - [`dead_letters`]: every bad record has one dead letter, and no good record has any.
 //! - [`transitions`] with [`timeline`] and [`clock`]: the transitions of each object in the states topic.
@@ -29,9 +29,9 @@ use serde::de::DeserializeOwned;
 use self::changelog::Changelog;
 use self::copies::Copies;
 use self::dead_letters::DeadLetters;
+use self::input::{Judged, Reader};
 use self::ledger::{Ledger, Written};
 use self::rows::Moment;
-use self::source::{Judged, Reader};
 use self::transitions::{Published, Stretch, Transitions};
 use crate::generator::foreign_topic;
 use crate::model::{Object, Rules};
@@ -44,11 +44,11 @@ pub mod clock;
 mod copies;
 pub mod dead_letters;
 mod finding;
+pub mod input;
 pub mod ledger;
 mod offsets;
 mod overtaking;
 pub mod rows;
-pub mod source;
 pub mod stores;
 pub mod timeline;
 pub mod transitions;
@@ -81,7 +81,7 @@ pub struct Checker {
     reader: Reader,
     state: Decoder<ObjectState>,
     dead_letter: Decoder<DeadLetter>,
-    source: Tail,
+    input: Tail,
     foreign: Option<Tail>,
     copies: Copies,
     /// See [`Stretch::originals`].
@@ -93,7 +93,7 @@ pub struct Checker {
     transitions: Transitions,
     changelog: Changelog,
     /// End offset of each partition of the reports topic, without transaction markers.
-    source_ends: BTreeMap<i32, i64>,
+    input_ends: BTreeMap<i32, i64>,
     /// Published states that were read from the topic, but are compared with the model only in the next round.
     later: Vec<Published>,
     checked: u64,
@@ -114,14 +114,14 @@ impl Checker {
             originals: HashMap::new(),
             state: Decoder::new(STATE)?,
             dead_letter: Decoder::new(DEAD_LETTER)?,
-            source: tail(&names.reports)?,
+            input: tail(&names.reports)?,
             states: tail(&names.states)?,
             letters: tail(&names.dead_letters)?,
             rows: tail(&names.changelog)?,
             ledger: Ledger::default(),
             transitions: Transitions::new(rules, place.is_mixed),
             changelog: Changelog::default(),
-            source_ends: BTreeMap::new(),
+            input_ends: BTreeMap::new(),
             later: Vec::new(),
             checked: 0,
             place,
@@ -165,7 +165,7 @@ impl Checker {
         if let Some(foreign) = &mut self.foreign {
             self.copies.expect(&foreign.advance()?);
         }
-        let (source, mut findings) = self.processed(patience)?;
+        let (input, mut findings) = self.processed(patience)?;
         findings.extend(self.copies.check());
         if !findings.is_empty() {
             // If a record was not processed, all other checks would find differences too.
@@ -180,7 +180,7 @@ impl Checker {
         let mut letters = letters.collect::<Result<Vec<_>>>()?;
         if self.place.is_mixed {
             // The earlier release rejects the ticks that were written while it was down.
-            let ticks = source
+            let ticks = input
                 .iter()
                 .filter(|(_, judged)| matches!(judged, Judged::Tick));
             let ticks: HashSet<_> = ticks
@@ -195,10 +195,10 @@ impl Checker {
         let until_ms = now_ms();
 
         let reports = &self.names.reports;
-        findings.extend(self.ledger.check(reports, &source));
+        findings.extend(self.ledger.check(reports, &input));
         let grace_ms = i64::try_from(GRACE.as_millis())?;
         let stretch = Stretch {
-            source: &source,
+            input: &input,
             originals: &std::mem::take(&mut self.originals),
             outputs: &outputs,
             rejected: &letters,
@@ -209,10 +209,10 @@ impl Checker {
             self.transitions
                 .check(&self.names.states, &stretch, grace_ms),
         );
-        findings.extend(letters.check(reports, &source));
+        findings.extend(letters.check(reports, &input));
         findings.extend(self.ledger.check_sent_on());
         findings.extend(self.check_rows(complete_ms - grace_ms)?);
-        self.checked += source.len() as u64;
+        self.checked += input.len() as u64;
         Ok(findings)
     }
 

@@ -10,7 +10,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::{Offset, TopicPartitionList};
 
 use super::ledger::{Written, content};
-use super::{Checker, Class, Finding, source};
+use super::{Checker, Class, Finding, input};
 use crate::now_ms;
 
 /// Decides when all records are processed. The service forwards a record on a wrong partition in the same transaction
@@ -62,16 +62,16 @@ impl Checker {
     pub(super) fn processed(
         &mut self,
         patience: Duration,
-    ) -> Result<(source::Stretch, Vec<Finding>)> {
+    ) -> Result<(input::Stretch, Vec<Finding>)> {
         let deadline = Instant::now() + patience;
-        let mut source = source::Stretch::new();
+        let mut input = input::Stretch::new();
         let mut rest = Rest::default();
         let mut blocked = BlockedTimers {
             paused_ms: now_ms(),
             partitions: BTreeSet::new(),
         };
         loop {
-            let new = self.source.advance_with_originals()?;
+            let new = self.input.advance_with_originals()?;
             // The service goes on writing ticks.
             let is_at_rest = rest.is_at_rest(new.iter().filter(|(one, _)| !one.is_tick()).count());
             for (record, original_ms) in new {
@@ -79,22 +79,22 @@ impl Checker {
                 self.originals
                     .extend(original_ms.map(|at_ms| (place, at_ms)));
                 if !record.is_tick() {
-                    self.source_ends.insert(record.partition, record.offset + 1);
+                    self.input_ends.insert(record.partition, record.offset + 1);
                 } else if self.place.has_source_topic {
                     blocked.add(&record)?;
                 }
                 let judged = self.reader.judge(&record)?;
-                if self.copies.count(&record) || matches!(judged, source::Judged::Position) {
+                if self.copies.count(&record) || matches!(judged, input::Judged::Position) {
                     self.ledger.wrote(vec![Written {
                         at: Some(place),
                         content: content(record.key.as_deref(), record.value.as_deref()),
                     }]);
                 }
-                source.push((record, judged));
+                input.push((record, judged));
             }
             if is_at_rest {
-                source.sort_by_key(|(record, _)| (record.partition, record.offset));
-                return Ok((source, Vec::new()));
+                input.sort_by_key(|(record, _)| (record.partition, record.offset));
+                return Ok((input, Vec::new()));
             }
             let behind = match self.behind() {
                 // While brokers restart, the group can get another coordinator. So errors are expected until the
@@ -116,8 +116,8 @@ impl Checker {
                     Finding::new(Class::Lost, "offsets", what)
                 });
                 let lost = lost.collect();
-                source.sort_by_key(|(record, _)| (record.partition, record.offset));
-                return Ok((source, lost));
+                input.sort_by_key(|(record, _)| (record.partition, record.offset));
+                return Ok((input, lost));
             }
             if !rest.all_committed {
                 std::thread::sleep(Duration::from_millis(50));
@@ -144,7 +144,7 @@ impl Checker {
                 Offset::Offset(offset) => offset,
                 _ => 0,
             };
-            let end = self.source_ends.get(&element.partition());
+            let end = self.input_ends.get(&element.partition());
             let end = end.copied().unwrap_or(0);
             if offset < end {
                 behind.push((element.partition(), offset, end));

@@ -9,8 +9,8 @@ use super::{
     Class, Finding,
     clock::Clock,
     dead_letters::DeadLetters,
+    input::Judged,
     overtaking::Overtaking,
-    source::Judged,
     timeline::{Input, Output, Timeline, Unexplained, World},
 };
 use crate::model::{Change, Object, Rules};
@@ -44,7 +44,7 @@ pub struct Transitions {
 /// The records that are new since the last round.
 pub struct Stretch<'s> {
     /// New records of the reports topic. All of them have been processed.
-    pub source: &'s [(Record, Judged)],
+    pub input: &'s [(Record, Judged)],
     /// For each copy among them, by partition and offset: the time of its original.
     pub originals: &'s HashMap<(i32, i64), i64>,
     /// New records of the states topic.
@@ -53,7 +53,7 @@ pub struct Stretch<'s> {
     pub rejected: &'s DeadLetters,
     /// `outputs` contains all states that were published before this time.
     pub complete_ms: i64,
-    /// All records in `source` were processed before this time.
+    /// All records in `input` were processed before this time.
     pub until_ms: i64,
 }
 
@@ -123,7 +123,7 @@ impl Transitions {
             work.insert(id.clone(), (*partition, Vec::new(), Vec::new()));
         }
         self.overtaking.begin_round();
-        for (record, judged) in stretch.source {
+        for (record, judged) in stretch.input {
             let Some((id, input)) = self.input(stretch, record, judged) else {
                 continue;
             };

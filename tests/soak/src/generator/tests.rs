@@ -5,7 +5,7 @@ use e2e::topics::Record;
 use tokio::runtime::Runtime;
 
 use super::*;
-use crate::checker::source::{Judged, Limits, Reader};
+use crate::checker::input::{Judged, Limits, Reader};
 use crate::model::Change;
 
 const SHAPE: Shape = Shape {

@@ -68,7 +68,7 @@ impl Findings {
         let mut findings = Self {
             since_ms,
             until_ms,
-            mappings: lines.sources.keys().cloned().collect(),
+            mappings: lines.by_mapping.keys().cloned().collect(),
             rules,
             lines: lines.groups(files),
             peaks: Vec::new(),

@@ -54,14 +54,14 @@ struct Counted {
 
 /// What is known about the lines that one mapping has understood.
 #[derive(Default)]
-pub(super) struct Source {
+pub(super) struct MappedLog {
     pub(super) is_access_log: bool,
     pub(super) names_sites: bool,
     /// The sites that we have made up for lines that name none.
     pub(super) unnamed_sites: BTreeSet<String>,
 }
 
-impl Source {
+impl MappedLog {
     /// `unnamed` is the site of a line that names none.
     pub(super) fn note_site(&mut self, unnamed: Option<&str>) {
         match unnamed {
@@ -76,7 +76,7 @@ impl Source {
 pub(super) struct LineCounts {
     groups: Vec<Counted>,
     /// By the name of their mapping.
-    pub(super) sources: BTreeMap<String, Source>,
+    pub(super) by_mapping: BTreeMap<String, MappedLog>,
     /// One warning of each kind, by its topic.
     warnings: BTreeMap<String, String>,
     /// Why lines are missing.
@@ -127,15 +127,15 @@ impl LineCounts {
         }
     }
 
-    pub(super) fn source_of(&mut self, mapping: &Mapping) -> &mut Source {
-        if !self.sources.contains_key(&mapping.name) {
-            let source = Source {
+    pub(super) fn mapped_by(&mut self, mapping: &Mapping) -> &mut MappedLog {
+        if !self.by_mapping.contains_key(&mapping.name) {
+            let mapped = MappedLog {
                 is_access_log: mapping.is_of_access_log(),
-                ..Source::default()
+                ..MappedLog::default()
             };
-            self.sources.insert(mapping.name.clone(), source);
+            self.by_mapping.insert(mapping.name.clone(), mapped);
         }
-        self.sources
+        self.by_mapping
             .get_mut(&mapping.name)
             .expect("it was inserted")
     }
@@ -151,17 +151,17 @@ impl LineCounts {
         for group in other.groups {
             self.add(group.outcome, group.count, group.first, &group.detail);
         }
-        for (name, other) in other.sources {
-            let source = self.sources.entry(name).or_default();
-            source.is_access_log = other.is_access_log;
-            source.names_sites |= other.names_sites;
-            source.unnamed_sites.extend(other.unnamed_sites);
+        for (name, other) in other.by_mapping {
+            let mapped = self.by_mapping.entry(name).or_default();
+            mapped.is_access_log = other.is_access_log;
+            mapped.names_sites |= other.names_sites;
+            mapped.unnamed_sites.extend(other.unnamed_sites);
         }
         self.warnings.extend(other.warnings);
     }
 
     pub(super) fn has_access_log(&self) -> bool {
-        self.sources.values().any(|source| source.is_access_log)
+        self.by_mapping.values().any(|mapped| mapped.is_access_log)
     }
 
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {

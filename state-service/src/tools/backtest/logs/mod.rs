@@ -167,11 +167,11 @@ impl LogArgs {
 
     /// Says which names are missing.
     fn ask_for_sites(&self, lines: &LineCounts) -> Vec<String> {
-        let sources = || lines.sources.values();
-        let unnamed = BTreeSet::from_iter(sources().flat_map(|source| &source.unnamed_sites));
+        let by_mapping = || lines.by_mapping.values();
+        let unnamed = BTreeSet::from_iter(by_mapping().flat_map(|mapped| &mapped.unnamed_sites));
         let has_any_site = self.sites.is_empty()
             && self.object.is_none()
-            && sources().any(|source| source.names_sites);
+            && by_mapping().any(|mapped| mapped.names_sites);
         let notes = [
             has_any_site.then_some("All sites have counted. Name yours with --sites, here and in the service."),
             (unnamed.len() == 1).then_some("The log names no site. Name it with --object, and with object= in the URL."),

@@ -11,7 +11,7 @@ use mappings::{
     reduce_by_time,
 };
 use serde::Serialize;
-use streams::kafka::fetch::SourceRecord;
+use streams::kafka::fetch::InputRecord;
 use voting::audit::replay::Replay;
 
 use super::{
@@ -29,7 +29,7 @@ use crate::{
         origin::ReportOrigin,
     },
     objects::ObjectError,
-    tools::backtest::{ReplayFactory, sources::BlockingLookup},
+    tools::backtest::{ReplayFactory, inputs::BlockingLookup},
 };
 
 /// If edges count together, the further ones share the name of the last. A folder can have thousands of files, which an
@@ -294,7 +294,7 @@ impl<'p, S: Scenario> Player<'p, S> {
                     continue;
                 }
             };
-            let record = SourceRecord {
+            let record = InputRecord {
                 offset: run.offset,
                 timestamp_ms: Some(at_ms),
                 key: Some(report.object_as_sent().as_bytes()),

@@ -109,11 +109,11 @@ impl LogReader<'_> {
             let (outcome, detail) = self.outcome(&line.vote, request.arrived_ms);
             let unnamed = (detail == UNNAMED_SITE).then(|| &*self.unnamed_sites[file]);
             lines.count(outcome, place, unnamed.unwrap_or(detail));
-            let source = line.mapping.map(|mapping| lines.source_of(mapping));
-            if let (Outcome::Counted | Outcome::Request, Ok(vote), Some(source)) =
-                (outcome, &line.vote, source)
+            let mapped = line.mapping.map(|mapping| lines.mapped_by(mapping));
+            if let (Outcome::Counted | Outcome::Request, Ok(vote), Some(mapped)) =
+                (outcome, &line.vote, mapped)
             {
-                source.note_site(unnamed);
+                mapped.note_site(unnamed);
                 votes.push(vote, &(self.canonical)(unnamed.unwrap_or(detail)), file);
             }
             lines.note(line.warning);

@@ -7,7 +7,7 @@ use mappings::{CountedRequests, PerSite, RequestRule, RequestThreshold};
 
 use super::{
     levels::{Levels, Peak},
-    lines::{LineCounts, Source},
+    lines::{LineCounts, MappedLog},
 };
 use crate::tools::backtest::comparison::MAX_LISTED;
 
@@ -69,9 +69,9 @@ impl Thresholds {
     /// The path and the query of the hook for each kind of log. `object` is the value of `--object`.
     pub(super) fn hooks(&self, lines: &LineCounts, object: Option<&str>) -> Vec<String> {
         let mut hooks = Vec::new();
-        for (name, source) in &lines.sources {
-            let counts_requests = source.is_access_log || !lines.has_access_log();
-            for site in sites_in_urls(source, object) {
+        for (name, mapped) in &lines.by_mapping {
+            let counts_requests = mapped.is_access_log || !lines.has_access_log();
+            for site in sites_in_urls(mapped, object) {
                 hooks.push(format!(
                     "/v1/hooks/{name}?{}",
                     self.query(site, counts_requests)
@@ -110,10 +110,10 @@ pub(super) fn requests_at(site: &Peak, rule: &RequestRule) -> (u64, RequestThres
     (peak, rule.threshold_of(&site.object_id))
 }
 
-/// The value of `object=` in each URL of a source; `None` for the lines that name their site.
-fn sites_in_urls<'s>(source: &'s Source, object: Option<&'s str>) -> Vec<Option<&'s str>> {
-    let has_plain_url = source.names_sites || source.unnamed_sites.is_empty();
-    let unnamed = source
+/// The value of `object=` in each URL of a log; `None` for the lines that name their site.
+fn sites_in_urls<'s>(mapped: &'s MappedLog, object: Option<&'s str>) -> Vec<Option<&'s str>> {
+    let has_plain_url = mapped.names_sites || mapped.unnamed_sites.is_empty();
+    let unnamed = mapped
         .unnamed_sites
         .iter()
         .take(MAX_LISTED)

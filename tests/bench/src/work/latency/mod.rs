@@ -130,7 +130,7 @@ async fn least_disturbed(mut measure: impl AsyncFnMut() -> Result<Values>) -> Re
 
 async fn measure(lab: &Lab, variant: &Variant) -> Result<Values> {
     let app = lab.application("latency")?;
-    lab.source_topic(&app).await?;
+    lab.reports_topic(&app).await?;
     let mut instance = variant.start(lab, &app, "a")?;
     instance.ready().await?;
     let encoder = input::encoder(&app).await?;

@@ -64,7 +64,7 @@ async fn run_round(run: &mut Run<'_>, round: usize) -> Result<()> {
     let sensors = lab.application("feed")?;
     let topics = create_topics(lab, &sensors).await?;
     let app = lab.application("sensors")?;
-    lab.source_topic(&app).await?;
+    lab.reports_topic(&app).await?;
     let ours = ours(&sensors, &app)?;
     let first_start = start_once(lab, &app, &ours, &topics, PARTITIONS).await;
     let expected = block_in_place(|| feed::write(&sensors, run.scaled(RECORDS)))?;
@@ -78,7 +78,7 @@ async fn run_round(run: &mut Run<'_>, round: usize) -> Result<()> {
     run.step(step, &ours, OUR_SECONDS, measuring).await?;
     for (name, heap_mib) in HEAPS {
         let app = lab.application("sensors")?;
-        lab.source_topic(&app).await?;
+        lab.reports_topic(&app).await?;
         let peer = peer(&sensors, &app, name, heap_mib)?;
         let measuring = measure(lab, &app, &peer, &expected);
         run.step(step, &peer, PEER_SECONDS, measuring).await?;

@@ -80,7 +80,7 @@ async fn tell(
     fault: Fault,
     objects: usize,
 ) -> Result<Outcome> {
-    lab.source_topic(app).await?;
+    lab.reports_topic(app).await?;
     let mut instances = [variant.start(lab, app, "a")?, variant.start(lab, app, "b")?];
     for instance in &instances {
         instance.ready().await?;

@@ -45,7 +45,7 @@ async fn the_changelog_is_compressed() -> Result<()> {
 /// Kafka can apply a repeated offset commit in a later transaction of the same producer. The group's committed offsets
 /// then go back. The service must continue at the offset in its own state.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_source_goes_on_where_the_state_ends() -> Result<()> {
+async fn the_input_goes_on_where_the_state_ends() -> Result<()> {
     run_test("goes-back", async |app| {
         let id = "example.com";
         let topics = app.topics()?;

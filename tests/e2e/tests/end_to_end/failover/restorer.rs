@@ -222,7 +222,7 @@ async fn a_standby_keeps_up_becomes_active_and_comes_back() -> Result<()> {
         log.producer.commit_transaction(CALL)?;
         log.rows = pending;
         let (store, offset) = restorer.restored()?;
-        ensure!(offset == 0, "nothing of the source was committed");
+        ensure!(offset == 0, "nothing of the input was committed");
         ensure!(store.position()? == end + 101);
         ensure!(content(&store)? == log.rows);
         ensure!(restorer.stores.get(0).is_none(), "a task has it");

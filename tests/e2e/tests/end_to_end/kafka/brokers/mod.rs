@@ -25,10 +25,10 @@ use crate::{
 };
 
 mod distance;
+mod input;
 pub(crate) mod position;
 mod quiet;
 mod replicas;
-mod source;
 mod timestamps;
 
 const SITE: &str = "shop.example.com";

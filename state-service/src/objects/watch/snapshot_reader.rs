@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The objects of a scenario, or the values of another service.
-pub(crate) trait SnapshotSource: Send + Sync + 'static {
+pub(crate) trait SnapshotReader: Send + Sync + 'static {
     type Item: ListItem + Serialize + Send + 'static;
 
     fn cluster(&self) -> &Cluster;
@@ -28,7 +28,7 @@ pub(crate) trait SnapshotSource: Send + Sync + 'static {
     fn version(item: &Self::Item) -> Option<(i64, i64)>;
 }
 
-impl SnapshotSource for ObjectService {
+impl SnapshotReader for ObjectService {
     type Item = ObjectState;
 
     fn cluster(&self) -> &Cluster {
@@ -44,7 +44,7 @@ impl SnapshotSource for ObjectService {
     }
 }
 
-impl<S: Service> SnapshotSource for ValueService<S> {
+impl<S: Service> SnapshotReader for ValueService<S> {
     type Item = ValueView;
 
     fn cluster(&self) -> &Cluster {

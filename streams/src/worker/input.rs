@@ -1,6 +1,6 @@
-//! Which partitions of the source topic a worker reads, and from which offsets.
+//! Which partitions of the input topic a worker reads, and from which offsets.
 //!
-//! The state of an application keeps its number of partitions. If an operator adds partitions to the source topic,
+//! The state of an application keeps its number of partitions. If an operator adds partitions to the input topic,
 //! agents write to them, but no task owns them: each is read by an existing task, which forwards its records to the
 //! partitions of their keys.
 
@@ -26,7 +26,7 @@ use crate::{
         offsets::{self, kafka_partition},
     },
     metrics::count_deleted_records,
-    store::origin::{Origin, SourceChange},
+    store::origin::{InputChange, Origin},
     task::{Task, hooks::TaskProcessor},
     threads::spawn_thread,
 };
@@ -38,10 +38,10 @@ const TOPIC_ID_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a request for offsets. All tasks of the worker wait for it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The added partitions that the task of `partition` reads, if the state has `state` partitions and the source topic
-/// has `source`.
-fn added_to(partition: u32, state: u32, source: u32) -> impl Iterator<Item = u32> {
-    (state..source).filter(move |added| reader_of(*added, state) == partition)
+/// The added partitions that the task of `partition` reads, if the state has `state` partitions and the input topic
+/// has `input`.
+fn added_to(partition: u32, state: u32, input: u32) -> impl Iterator<Item = u32> {
+    (state..input).filter(move |added| reader_of(*added, state) == partition)
 }
 
 /// The partition whose task reads an added partition.
@@ -60,8 +60,8 @@ fn resume(next: i64, is_new: bool, low: i64) -> (i64, i64) {
     }
 }
 
-/// The consumer of the source topic.
-pub(super) struct SourceConsumer {
+/// The consumer of the input topic.
+pub(super) struct InputConsumer {
     pub(super) fetcher: Fetcher,
     /// `None` if the mode of fetches is fixed.
     tuner: Option<FetchTuner>,
@@ -71,13 +71,13 @@ pub(super) struct SourceConsumer {
     names: Arc<TopicNames>,
     /// Number of partitions of the state.
     state: u32,
-    /// Number of partitions of the source topic.
+    /// Number of partitions of the input topic.
     partitions: u32,
     /// The ids that the topics had when the worker started.
     origin: Option<Origin>,
 }
 
-impl SourceConsumer {
+impl InputConsumer {
     /// Asks the brokers for the ids of the topics.
     pub(super) fn new<P>(
         fetcher: Fetcher,
@@ -96,7 +96,7 @@ impl SourceConsumer {
             tuner,
             names: Arc::clone(&settings.names),
             state: settings.task.partitions,
-            partitions: settings.source_partitions,
+            partitions: settings.input_partitions,
         })
     }
 
@@ -137,7 +137,7 @@ impl SourceConsumer {
 
     /// Ends the worker if the topic has another id than at the start. The next worker reads it from its beginning.
     pub(super) fn check_id(&self, id: Option<u128>) -> Result<(), WorkerError> {
-        if id.is_some() && id != self.origin.map(|origin| origin.source) {
+        if id.is_some() && id != self.origin.map(|origin| origin.input) {
             return Err(
                 format!("topic {} was deleted and created again", self.names.reports).into(),
             );
@@ -170,7 +170,7 @@ impl SourceConsumer {
         Ok(())
     }
 
-    /// Starts to read a source partition of `task`, whose next offset is `next`. The partition has no records before `low`.
+    /// Starts to read an input partition of `task`, whose next offset is `next`. The partition has no records before `low`.
     fn start<P: TaskProcessor>(
         &mut self,
         partition: u32,
@@ -182,7 +182,7 @@ impl SourceConsumer {
         let check = &mut self.check;
         let last = task.positions().bookmark(partition)?;
         if !check.is_searching(partition)
-            && task.positions().change(partition)? == SourceChange::Copied
+            && task.positions().change(partition)? == InputChange::Copied
         {
             let is_copy = true;
             check.search(
@@ -252,7 +252,7 @@ impl SourceConsumer {
         added_to(partition, self.state, self.partitions)
     }
 
-    /// Starts to read the new partitions, if the source topic has grown to `partitions`.
+    /// Starts to read the new partitions, if the input topic has grown to `partitions`.
     pub(super) fn grow<P: TaskProcessor>(
         &mut self,
         partitions: u32,
@@ -332,7 +332,7 @@ impl SourceConsumer {
         Ok(positions.collect())
     }
 
-    /// Skips records that the retention of the source topic has deleted before they were read, and finds logs that were
+    /// Skips records that the retention of the input topic has deleted before they were read, and finds logs that were
     /// cut. Checks all partitions, because librdkafka does not say which one lacks its next record. Returns `false` if the
     /// brokers do not answer.
     pub(super) fn check_offsets<P: TaskProcessor>(
@@ -342,7 +342,7 @@ impl SourceConsumer {
         let Ok(origin) = ask_origin(&self.fetcher, &self.names) else {
             return Ok(false);
         };
-        self.check_id(origin.map(|origin| origin.source))?;
+        self.check_id(origin.map(|origin| origin.input))?;
         let positions = self.positions(tasks)?;
         let partitions: Vec<i32> = positions.iter().map(|(p, _)| kafka_partition(*p)).collect();
         let topic = &Arc::clone(&self.names).reports;
@@ -415,14 +415,14 @@ impl SourceConsumer {
     }
 }
 
-/// The ids of the topics; `None` if the source topic does not exist, or the brokers tell no ids.
+/// The ids of the topics; `None` if the input topic does not exist, or the brokers tell no ids.
 fn ask_origin(fetcher: &Fetcher, names: &TopicNames) -> Result<Option<Origin>, KafkaError> {
     let both = [names.reports.as_str(), &names.changelog];
     let found = access::topics(fetcher.consumer().client(), &both, TOPIC_ID_TIMEOUT)?;
-    let [source, changelog] = both.map(|name| found.iter().find(|topic| topic.name == name)?.id);
-    Ok(source
+    let [input, changelog] = both.map(|name| found.iter().find(|topic| topic.name == name)?.id);
+    Ok(input
         .zip(changelog)
-        .map(|(source, changelog)| Origin { source, changelog }))
+        .map(|(input, changelog)| Origin { input, changelog }))
 }
 
 fn failed(what: &str, partition: u32, error: &KafkaError) -> WorkerError {
