@@ -210,7 +210,7 @@ impl RecipientCase<'_> {
             state.verdict = self.normal_verdict().to_owned();
             state.severity = Some(Severity::Normal);
             // If the agents were silent and return long after the incident, the notice shows no duration, because it
-            // would include their silence.
+            // would include their absence.
             let is_later = known.verdict.as_deref() == Some(UNDETERMINED)
                 && tracked.level() == Level::Normal
                 && tracked
@@ -337,7 +337,7 @@ impl Notice {
                 .map(|pending| pending.reason);
             let is_silenced = tracked.state.silence.is_some();
             let is_wanted = reason.is_some() || known.is_open && gets_all && !is_silenced;
-            if is_wanted && tracked.hold.is_none() && !tracked.is_unconfirmed {
+            if is_wanted && tracked.deferral.is_none() && !tracked.is_unconfirmed {
                 let rate = tracked.evidence.as_ref().and_then(|e| e.peak_rate);
                 // Open incidents of objects come before warnings.
                 let is_urgent = !tracked.subject.is_warning() && tracked.level() != Level::Normal;

@@ -11,7 +11,7 @@ use crate::{
         RecordWait, Schemas as _,
         clock_row::Discontinuity,
         hooks::TaskProcessor,
-        intake::{SourceRecord, TaskRecord},
+        intake::{InputRecord, TaskRecord},
         lookup::SchemaLookup,
         processor::{Failure, Reason, Rejected},
     },
@@ -80,7 +80,10 @@ impl<P: TaskProcessor> RunningTask<P> {
         };
         let ids = self.task.time().schema_ids.iter();
         let missing = ids.filter(|id| lookup.lookup(**id).is_none()).count();
-        if self.held_until.is_some_and(|until| Instant::now() < until) {
+        if self
+            .blocked_until
+            .is_some_and(|until| Instant::now() < until)
+        {
             return;
         }
         if missing == 0 {
@@ -98,7 +101,7 @@ impl<P: TaskProcessor> RunningTask<P> {
     pub(super) fn take(
         &mut self,
         message: Message<'_>,
-        record: &SourceRecord<'_>,
+        record: &InputRecord<'_>,
         lookup: &mut SchemaLookup,
         now_ms: i64,
     ) -> Result<bool, Failure> {
@@ -130,7 +133,7 @@ impl<P: TaskProcessor> RunningTask<P> {
     fn enqueue(
         &mut self,
         message: Message<'_>,
-        record: &SourceRecord<'_>,
+        record: &InputRecord<'_>,
         lookup: &mut SchemaLookup,
         now_ms: i64,
     ) -> Result<(), Failure> {
@@ -184,7 +187,7 @@ impl<P: TaskProcessor> RunningTask<P> {
         let Some(framed) = waiting.frame(lookup) else {
             return Ok(false);
         };
-        let record = SourceRecord {
+        let record = InputRecord {
             offset: waiting.bookmark.offset,
             timestamp_ms: waiting.timestamp_ms,
             key: waiting.key.as_deref(),

@@ -10,7 +10,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::{Offset, TopicPartitionList};
 
 use super::ledger::{Written, content};
-use super::{Checker, Class, Finding, source};
+use super::{Checker, Class, Finding, input};
 use crate::now_ms;
 
 /// Decides when all records are processed. The service forwards a record on a wrong partition in the same transaction
@@ -37,13 +37,13 @@ impl Rest {
 }
 
 /// The partitions whose timers may still wait for copies. That can last long if the copier has moved several times.
-struct HeldTimers {
+struct BlockedTimers {
     /// When the writing ended, in ms since 1970.
     paused_ms: i64,
     partitions: BTreeSet<i32>,
 }
 
-impl HeldTimers {
+impl BlockedTimers {
     fn add(&mut self, tick: &Record) -> Result<()> {
         let content: serde_json::Value =
             serde_json::from_slice(tick.value.as_deref().unwrap_or_default())?;
@@ -62,16 +62,16 @@ impl Checker {
     pub(super) fn processed(
         &mut self,
         patience: Duration,
-    ) -> Result<(source::Stretch, Vec<Finding>)> {
+    ) -> Result<(input::Stretch, Vec<Finding>)> {
         let deadline = Instant::now() + patience;
-        let mut source = source::Stretch::new();
+        let mut input = input::Stretch::new();
         let mut rest = Rest::default();
-        let mut held = HeldTimers {
+        let mut blocked = BlockedTimers {
             paused_ms: now_ms(),
             partitions: BTreeSet::new(),
         };
         loop {
-            let new = self.source.advance_with_originals()?;
+            let new = self.input.advance_with_originals()?;
             // The service goes on writing ticks.
             let is_at_rest = rest.is_at_rest(new.iter().filter(|(one, _)| !one.is_tick()).count());
             for (record, original_ms) in new {
@@ -79,22 +79,22 @@ impl Checker {
                 self.originals
                     .extend(original_ms.map(|at_ms| (place, at_ms)));
                 if !record.is_tick() {
-                    self.source_ends.insert(record.partition, record.offset + 1);
+                    self.input_ends.insert(record.partition, record.offset + 1);
                 } else if self.place.has_source_topic {
-                    held.add(&record)?;
+                    blocked.add(&record)?;
                 }
                 let judged = self.reader.judge(&record)?;
-                if self.copies.count(&record) || matches!(judged, source::Judged::Position) {
+                if self.copies.count(&record) || matches!(judged, input::Judged::Position) {
                     self.ledger.wrote(vec![Written {
                         at: Some(place),
                         content: content(record.key.as_deref(), record.value.as_deref()),
                     }]);
                 }
-                source.push((record, judged));
+                input.push((record, judged));
             }
             if is_at_rest {
-                source.sort_by_key(|(record, _)| (record.partition, record.offset));
-                return Ok((source, Vec::new()));
+                input.sort_by_key(|(record, _)| (record.partition, record.offset));
+                return Ok((input, Vec::new()));
             }
             let behind = match self.behind() {
                 // While brokers restart, the group can get another coordinator. So errors are expected until the
@@ -105,7 +105,7 @@ impl Checker {
                 }
                 behind => behind.context("cannot read the committed offsets of the reports")?,
             };
-            rest.looked(behind.len() + self.copies.missing() + held.partitions.len());
+            rest.looked(behind.len() + self.copies.missing() + blocked.partitions.len());
             if Instant::now() > deadline {
                 let lost = behind.into_iter().map(|(partition, committed, end)| {
                     let what = format!(
@@ -116,8 +116,8 @@ impl Checker {
                     Finding::new(Class::Lost, "offsets", what)
                 });
                 let lost = lost.collect();
-                source.sort_by_key(|(record, _)| (record.partition, record.offset));
-                return Ok((source, lost));
+                input.sort_by_key(|(record, _)| (record.partition, record.offset));
+                return Ok((input, lost));
             }
             if !rest.all_committed {
                 std::thread::sleep(Duration::from_millis(50));
@@ -144,7 +144,7 @@ impl Checker {
                 Offset::Offset(offset) => offset,
                 _ => 0,
             };
-            let end = self.source_ends.get(&element.partition());
+            let end = self.input_ends.get(&element.partition());
             let end = end.copied().unwrap_or(0);
             if offset < end {
                 behind.push((element.partition(), offset, end));

@@ -11,7 +11,7 @@ use mappings::{
     reduce_by_time,
 };
 use serde::Serialize;
-use streams::kafka::fetch::SourceRecord;
+use streams::kafka::fetch::InputRecord;
 use voting::audit::replay::Replay;
 
 use super::{
@@ -29,7 +29,7 @@ use crate::{
         origin::ReportOrigin,
     },
     objects::ObjectError,
-    tools::backtest::{ReplayFactory, sources::BlockingLookup},
+    tools::backtest::{ReplayFactory, inputs::BlockingLookup},
 };
 
 /// If edges count together, the further ones share the name of the last. A folder can have thousands of files, which an
@@ -210,7 +210,7 @@ impl<'p, S: Scenario> Player<'p, S> {
             })
         })?;
         self.flush(&mut run)?;
-        let until_ms = self.levels.end_ms + rule.map_or(0, RequestRule::hold_ms);
+        let until_ms = self.levels.end_ms + rule.map_or(0, RequestRule::prolonged_ms);
         let found = run.replay.finish(until_ms)?;
         self.rejected = self.rejected.max(found.rejected);
         if run.refused.0 > self.refused.0 {
@@ -271,7 +271,7 @@ impl<'p, S: Scenario> Player<'p, S> {
         if let Some((rule, event)) = thresholds.requests.as_ref().zip(event.as_ref())
             && self.levels.is_request(event)
         {
-            rule.hold_attack(&mut vote);
+            rule.prolong_attack(&mut vote);
         }
         run.batch.extend(is_attack.then_some(vote));
         Ok(())
@@ -294,7 +294,7 @@ impl<'p, S: Scenario> Player<'p, S> {
                     continue;
                 }
             };
-            let record = SourceRecord {
+            let record = InputRecord {
                 offset: run.offset,
                 timestamp_ms: Some(at_ms),
                 key: Some(report.object_as_sent().as_bytes()),
