@@ -13,7 +13,7 @@
 //! |---|---|
 //! | [`kafka`] | calls librdkafka directly, and has all unsafe code |
 //! | [`store`] | keeps the committed rows of one partition, in memory and in RocksDB |
-//! | [`task`] | processes the records and timers of one partition by the log's clock, without I/O |
+//! | [`task`] | processes the records and timers of one partition by the log's clock, without calling Kafka |
 //! | [`service`] | the interface for a processor that the state service hosts |
 //! | [`worker`] | runs tasks on a thread, commits what they produce, and compares the output topic with the stores |
 //! | [`restore`] | brings stores to the end of their changelog, and keeps standbys there |

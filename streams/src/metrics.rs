@@ -14,15 +14,15 @@ macro_rules! metrics {
 
 metrics! {
     RECORDS_CONSUMED = Counter "shared_state_records_consumed_total",
-        "Records read from the source topic";
+        "Records read from the reports topic";
     RECORDS_PROCESSED = Counter "shared_state_records_processed_total",
-        "Records of the source topic whose results are committed";
+        "Records of the reports topic whose results are committed";
     INPUT_LAG = Gauge "shared_state_source_lag_records",
-        "Records of a source partition that its task has not processed yet, by partition";
+        "Records in the reports topic that the task has not processed yet, by partition";
     DELETED_RECORDS = Counter "shared_state_deleted_records_total",
-        "Records that the retention of the source topic deleted before they were read";
+        "Records that the retention of the reports topic deleted before they were read";
     TRUNCATED_RECORDS = Counter "shared_state_truncated_records_total",
-        "Processed records that the source topic has lost, for example by an unclean leader election";
+        "Processed records that the reports topic has lost, for example by an unclean leader election";
     OUTPUTS_REPAIRED = Counter "shared_state_outputs_repaired_total",
         "Objects for which the states topic differed from the store, because Kafka had lost records";
     MISROUTED_RECORDS = Counter "shared_state_misrouted_records_total",

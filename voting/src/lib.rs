@@ -1,7 +1,9 @@
 //! Turns the reports of agents into one verdict for each object, and follows its incidents.
 //!
-//! This crate is one processor for [`streams`]. It does not know Kafka, HTTP, threads or the wall clock: the time is an argument, so the
-//! state is a function of the log and the rules. Authors of scenarios need only [`scenario`], which they find as `engine::scenario`.
+//! This crate is one processor for [`streams`]. It does not know brokers, commits, or who owns a partition. Its decisions take
+//! the time as an argument, so the state is a function of the log and the rules.
+//!
+//! Authors of scenarios need only [`scenario`], which they find as `engine::scenario`.
 //! The rest can change with any release. Tests that need a test driver are in `engine/src/tests/voting`.
 //!
 //! Start reading at `ScenarioProcessor::vote` in `processor/reports.rs`, which stores a report, and continue with

@@ -110,15 +110,18 @@ impl Admission {
                 value,
                 writer,
                 datum,
-            } => self.scenario.identify_report(value, writer, datum)?,
+            } => {
+                // Do not decode what is too large anyway.
+                self.check_size(value)?;
+                self.scenario.identify_report(value, writer, datum)?
+            }
         };
         check_login(&report.agent, origin)?;
         let report = self.with_new_id(report)?;
         self.check_object(&report, origin)?;
         let max_ahead_ms = self.max_ahead_ms.unwrap_or(i64::MAX);
         check_time(&report.agent, report.observed_at_ms, now_ms(), max_ahead_ms)?;
-        check_size(&report.value, self.limits.record_bytes)
-            .map_err(|why| Rejected::new(Reason::TooLarge, why))?;
+        self.check_size(&report.value)?;
         Ok(report)
     }
 
@@ -188,6 +191,11 @@ impl Admission {
             Ok(_) => Ok(()),
             Err(why) => Err(Rejected::new(Reason::InvalidObjectId, why)),
         }
+    }
+
+    fn check_size(&self, value: &[u8]) -> Result<(), Rejected> {
+        check_size(value, self.limits.record_bytes)
+            .map_err(|why| Rejected::new(Reason::TooLarge, why))
     }
 
     /// If the request names an object, the report must be about that one.
