@@ -80,7 +80,7 @@ pub struct ClusterView {
     pub plan: PlanNumber,
     /// The leader that wrote the plan.
     pub leader: Option<InstanceId>,
-    /// Number of partitions of the application's state. The input topic can have more.
+    /// Number of partitions of the application's state. The source topic can have more.
     pub partitions: u32,
     /// All instances that have not left.
     pub instances: Vec<InstanceView>,
