@@ -173,7 +173,7 @@ mod tests {
             "info,",
             "info,rdkafka=debug",
             "state_service=debug",
-            "engine",
+            "streams",
             "streams::task",
             "my_scenario",
             "info,[report]=trace",

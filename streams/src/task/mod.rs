@@ -383,6 +383,8 @@ impl<P: TaskProcessor> Task<P> {
         let resources = store::StoreResources::in_memory().unwrap();
         let store = Store::open(&resources, "/test".as_ref(), "test", 0).unwrap();
         let mut task = Self::new(0, settings, processor, Arc::new(store), 0).unwrap();
+        // As in a running task, the first search for stored timers is over.
+        task.fire_timers(0).unwrap();
         for (key, due_ms) in timers {
             task.timers.set(key.as_ref(), due_ms);
         }

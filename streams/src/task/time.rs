@@ -303,7 +303,7 @@ mod tests {
     use crate::{
         service::{Context, JsonValue, Processor},
         store,
-        task::{intake::SourceRecord, undo::TIMER_ATTEMPTS},
+        task::{intake::InputRecord, undo::TIMER_ATTEMPTS},
     };
 
     /// Publishes the time at which a timer fires.
@@ -360,7 +360,7 @@ mod tests {
         let mut task = Task::with_timers(Fragile, timers);
         task.advance(10);
         // Timers alone are no reason for a commit.
-        task.pass(&SourceRecord {
+        task.pass(&InputRecord {
             offset: 0,
             timestamp_ms: Some(10),
             key: None,
