@@ -175,7 +175,6 @@ impl Run {
         (self.report.expiries, self.report.late_ms) = (expiries, late_ms);
         self.report.records = checker.checked();
         self.report.twins = checker.twins();
-        let (with_ends, unknown) = checker.with_ends();
         let (objects, suspended) = checker.suspended();
         self.checker = Some(checker);
         self.found(found);
@@ -191,9 +190,6 @@ impl Run {
             self.findings.len(),
             rested.as_secs_f64(),
             took.as_secs_f64()
-        );
-        println!(
-            "{unknown} of {with_ends} objects with announced ends are not covered by the model"
         );
         println!("{suspended} of {objects} objects are not covered since a copy was overtaken");
         Ok(())
@@ -259,7 +255,7 @@ impl Run {
             findings.push(Finding::new(Class::Wrong, "healing", what));
         }
         self.found(findings);
-        let verified = verify::run(&self.world.app, self.world.earlier.is_some()).await?;
+        let verified = verify::run(&self.world.app).await?;
         self.found(verified);
         let states = self.world.state_dirs()?;
         let mut checker = self.checker.take().context("the checker is at work")?;

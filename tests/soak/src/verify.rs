@@ -39,8 +39,7 @@ const IN_EVENTS: [fn(&mut IncidentEvent); 10] = [
 ];
 
 /// `verify` must confirm all that was published, unless its reports were cut off, and must confirm no planted mistake.
-/// In a cluster that `is_mixed` with an earlier release, it must only find no differences, because it checks nothing there.
-pub(crate) async fn run(app: &Application, is_mixed: bool) -> Result<Vec<Finding>> {
+pub(crate) async fn run(app: &Application) -> Result<Vec<Finding>> {
     let verify = async |more: &[&str]| {
         let skew = format!("--max-skew={}ms", crate::world::MAX_SKEW.as_millis());
         let arguments = [&["verify", "--since", "7d", &skew], more].concat();
@@ -49,9 +48,6 @@ pub(crate) async fn run(app: &Application, is_mixed: bool) -> Result<Vec<Finding
         anyhow::Ok((code, said))
     };
     let (code, said) = verify(&[]).await?;
-    if is_mixed && code == Some(0) {
-        return Ok(Vec::new());
-    }
     let mut unchecked = said.lines().filter(|line| line.starts_with("Not checked"));
     if code != Some(0) || unchecked.any(|line| !line.contains("topic was cut")) {
         return Ok(vec![Finding::new(Class::Wrong, "verify", said)]);

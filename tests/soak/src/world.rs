@@ -135,7 +135,6 @@ impl World {
             kafka: client.clone(),
             application_id: app.id().to_owned(),
             partitions: i32::try_from(partitions)?,
-            is_mixed: options.beside.is_some(),
             has_source_topic: options.source_topic,
         };
         let checker = Checker::new(place, reader, rules)?;

@@ -29,7 +29,7 @@ use serde::de::DeserializeOwned;
 use self::changelog::Changelog;
 use self::copies::Copies;
 use self::dead_letters::DeadLetters;
-use self::input::{Judged, Reader};
+use self::input::Reader;
 use self::ledger::{Ledger, Written};
 use self::rows::Moment;
 use self::transitions::{Published, Stretch, Transitions};
@@ -68,8 +68,6 @@ pub struct Place {
     pub application_id: String,
     /// Number of partitions of each topic.
     pub partitions: i32,
-    /// See [`timeline::World::is_mixed`].
-    pub is_mixed: bool,
     /// Do the instances copy reports from a foreign topic?
     pub has_source_topic: bool,
 }
@@ -119,7 +117,7 @@ impl Checker {
             letters: tail(&names.dead_letters)?,
             rows: tail(&names.changelog)?,
             ledger: Ledger::default(),
-            transitions: Transitions::new(rules, place.is_mixed),
+            transitions: Transitions::new(rules),
             changelog: Changelog::default(),
             input_ends: BTreeMap::new(),
             later: Vec::new(),
@@ -143,11 +141,6 @@ impl Checker {
     /// Number of expiries that were published, and the longest time by which one was late, in ms.
     pub fn expiries(&self) -> (u64, i64) {
         self.transitions.expiries()
-    }
-
-    /// Number of objects with announced ends, and how many of them the model could not follow to the end.
-    pub fn with_ends(&self) -> (usize, usize) {
-        self.transitions.with_ends()
     }
 
     /// See [`Transitions::suspended`].
@@ -177,17 +170,7 @@ impl Checker {
             let letter = decode(&mut self.reader, &self.dead_letter, &record);
             letter?.context("a dead letter has a value")
         });
-        let mut letters = letters.collect::<Result<Vec<_>>>()?;
-        if self.place.is_mixed {
-            // The earlier release rejects the ticks that were written while it was down.
-            let ticks = input
-                .iter()
-                .filter(|(_, judged)| matches!(judged, Judged::Tick));
-            let ticks: HashSet<_> = ticks
-                .map(|(tick, _)| (tick.partition, tick.offset))
-                .collect();
-            letters.retain(|letter| !ticks.contains(&(letter.partition, letter.offset)));
-        }
+        let letters = letters.collect::<Result<Vec<_>>>()?;
         let letters = DeadLetters::new(letters);
         let complete_ms = now_ms();
         let mut outputs = std::mem::take(&mut self.later);

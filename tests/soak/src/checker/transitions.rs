@@ -24,8 +24,6 @@ pub type Published = (Record, Option<ObjectState>);
 #[derive(Debug)]
 pub struct Transitions {
     rules: Rules,
-    /// See [`World::is_mixed`].
-    is_mixed: bool,
     timelines: BTreeMap<String, (i32, Timeline)>,
     clocks: HashMap<i32, Clock>,
     /// Objects with a finding, or with a record whose effect is unknown. They are not checked further.
@@ -33,9 +31,6 @@ pub struct Transitions {
     overtaking: Overtaking,
     /// Objects that the model could not follow after a copy was overtaken. They are checked again once they were deleted.
     suspended: HashSet<String>,
-    /// The objects with announced ends. The value is `true` if an earlier release may have processed one. That release
-    /// turns the end into a vote, so such an object is not checked further.
-    with_ends: HashMap<String, bool>,
     /// The longest time by which an expiry was published late, in ms.
     late_ms: i64,
     expiries: u64,
@@ -59,16 +54,14 @@ pub struct Stretch<'s> {
 
 impl Transitions {
     /// Creates a checker that does not know any objects yet.
-    pub fn new(rules: Rules, is_mixed: bool) -> Self {
+    pub fn new(rules: Rules) -> Self {
         Self {
             rules,
-            is_mixed,
             timelines: BTreeMap::new(),
             clocks: HashMap::new(),
             broken: HashSet::new(),
             overtaking: Overtaking::default(),
             suspended: HashSet::new(),
-            with_ends: HashMap::new(),
             late_ms: 0,
             expiries: 0,
         }
@@ -91,23 +84,12 @@ impl Transitions {
 
     /// Does the model not know the object's votes?
     pub fn is_broken(&self, id: &str) -> bool {
-        self.is_dropped(id) || self.suspended.contains(id) || self.overtaking.is_recent(id)
+        self.broken.contains(id) || self.suspended.contains(id) || self.overtaking.is_recent(id)
     }
 
     /// Number of objects, and how many of them are not checked at present because of an overtaken copy.
     pub fn suspended(&self) -> (usize, usize) {
         (self.timelines.len(), self.suspended.len())
-    }
-
-    /// Is the object no longer checked, because it has a finding or an earlier release has processed it?
-    fn is_dropped(&self, id: &str) -> bool {
-        self.broken.contains(id) || self.with_ends.get(id) == Some(&true)
-    }
-
-    /// Number of objects with announced ends, and how many of them are not checked because of an earlier release.
-    pub fn with_ends(&self) -> (usize, usize) {
-        let unknown = self.with_ends.values().filter(|is_unknown| **is_unknown);
-        (self.with_ends.len(), unknown.count())
     }
 
     /// Number of expiries that were published, and the longest time by which one was late, in ms.
@@ -127,11 +109,6 @@ impl Transitions {
             let Some((id, input)) = self.input(stretch, record, judged) else {
                 continue;
             };
-            self.note_end(&id, &input);
-            // An earlier release compares the time of a report with its wall clock, which the model does not know.
-            if self.is_mixed && input.is_early(&self.rules) {
-                self.broken.insert(id.clone());
-            }
             let slot = work
                 .entry(id)
                 .or_insert_with(|| (record.partition, vec![], vec![]));
@@ -181,18 +158,6 @@ impl Transitions {
         findings
     }
 
-    /// Remembers the end that a report announces, if it does.
-    fn note_end(&mut self, id: &str, input: &Input) {
-        if let Change::Report(report, check, bytes) = &input.change
-            && self
-                .rules
-                .heard((report, check, bytes), None, input.at_ms)
-                .has_end
-        {
-            self.with_ends.insert(id.to_owned(), self.is_mixed);
-        }
-    }
-
     /// Converts a record to the input of an object's timeline. Returns `None` if the record became a dead letter or is
     /// on the wrong partition.
     fn input(
@@ -223,11 +188,7 @@ impl Transitions {
         };
         let original_ms = original_ms.filter(|_| matches!(change, Change::Report(..)));
         let input = Input {
-            // An earlier release forgets how far the copies have come.
-            copy_ms: original_ms.map(|ms| match self.is_mixed {
-                true => at_ms.min(*ms),
-                false => clock.time_of_copy(*ms),
-            }),
+            copy_ms: original_ms.map(|ms| clock.time_of_copy(*ms)),
             offset: record.offset,
             change: change.clone(),
             at_ms,
@@ -244,7 +205,7 @@ impl Transitions {
         inputs: &[Input],
         outputs: &[Output],
     ) -> Option<Unexplained> {
-        if self.is_dropped(id) {
+        if self.broken.contains(id) {
             return None;
         }
         let unknown = Clock::default();
@@ -252,7 +213,6 @@ impl Transitions {
             rules: &self.rules,
             clock: self.clocks.get(&partition).unwrap_or(&unknown),
             until_ms: stretch.until_ms,
-            is_mixed: self.is_mixed,
         };
         if self.suspended.contains(id) {
             let timeline = Timeline::after_deletion(id, &world, inputs, outputs)?;

@@ -20,7 +20,7 @@ impl Place {
         let earliest_ms = copy_ms.max(changed_ms.unwrap_or(0)).min(arrived_ms);
         let newest_ms = object.and_then(Object::newest_ms).unwrap_or(0);
         let is_overtaken = self.now_ms.max(newest_ms) > earliest_ms;
-        let latest_ms = match is_overtaken || world.is_mixed {
+        let latest_ms = match is_overtaken {
             true => arrived_ms,
             false => earliest_ms,
         };

@@ -28,9 +28,6 @@ use crate::model::{Change, Effect, Object, Rules};
 mod copies;
 mod explain;
 
-/// An earlier release reads the wall clock before it waits for records, so its time can be behind theirs by this much, in ms.
-const EARLY_MS: i64 = 1_000;
-
 /// A record of the reports topic about the object.
 #[derive(Clone, Debug)]
 pub struct Input {
@@ -64,13 +61,6 @@ pub struct Unexplained {
     pub at_ms: Option<i64>,
 }
 
-impl Input {
-    /// Is it a report from a fast clock?
-    pub(super) fn is_early(&self, rules: &Rules) -> bool {
-        matches!(&self.change, Change::Report(report, ..) if report.observed_at_ms > self.at_ms + rules.max_skew_ms)
-    }
-}
-
 /// How far a search has come. The module documentation describes the search.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Place {
@@ -89,9 +79,6 @@ pub struct World<'w> {
     pub clock: &'w Clock,
     /// All outputs were published before this time, in ms since 1970.
     pub until_ms: i64,
-    /// Does an earlier release take part? It follows the wall clock, so a record or an expiry can take effect later than
-    /// the log says. The search then also tries those later times.
-    pub is_mixed: bool,
 }
 
 /// The published states of one object that were explained so far.
@@ -271,7 +258,7 @@ impl Timeline {
         let same =
             matches!(&effect, Effect::Transition(expected) if object.explains(expected, state));
         let is_late = Self::due_ms(world, place).is_some_and(|due_ms| at_ms > due_ms);
-        (same && (world.is_mixed || !is_late)).then_some(Place {
+        (same && !is_late).then_some(Place {
             used: place.used + 1,
             now_ms: at_ms,
             object: Some(object),
@@ -310,37 +297,13 @@ impl Timeline {
         input: &Input,
         wanted: &Effect,
     ) -> Option<Place> {
-        let apply = |at_ms| self.apply(world, place, input, wanted, at_ms);
         if let Some(copy_ms) = input.copy_ms {
             let mut times = place.times_of_copy(world, copy_ms, input.at_ms, wanted);
             return times.find_map(|at_ms| {
                 self.apply(world, &place.set_back_to(at_ms), input, wanted, at_ms)
             });
         }
-        // A report from a fast clock gets its time from the log.
-        if !world.is_mixed || input.is_early(world.rules) {
-            return apply(input.at_ms);
-        }
-        let from_ms = place.now_ms.max(input.at_ms - EARLY_MS);
-        // The effect changes only at these times, so it is enough to try them.
-        let mut times = vec![from_ms];
-        times.extend(place.object.iter().flat_map(Object::expiries));
-        match (wanted, &input.change) {
-            (Effect::Transition(state), _) => times = vec![state.since_ms],
-            (_, Change::Report(report, check, bytes)) => {
-                times.push(
-                    world
-                        .rules
-                        .heard((report, check, bytes), place.object.as_ref(), from_ms)
-                        .expiry_ms,
-                );
-            }
-            (_, Change::Set(command)) => times.extend(command.expires_at_ms),
-            (_, Change::Clear | Change::Delete) => {}
-        }
-        times.retain(|at_ms| (from_ms..=world.until_ms).contains(at_ms));
-        times.sort_unstable();
-        times.into_iter().find_map(apply)
+        self.apply(world, place, input, wanted, input.at_ms)
     }
 
     /// Applies the record at `at_ms`. Returns `None` if the effect is not `wanted`, or if an expiry must be published first.
@@ -353,9 +316,7 @@ impl Timeline {
         at_ms: i64,
     ) -> Option<Place> {
         let is_due = Self::due_ms(world, place).is_some_and(|due_ms| due_ms <= at_ms);
-        // An earlier release that is late skips a verdict which has come and gone.
-        let is_skipped = |object: &Object| world.is_mixed && object.settled(world.rules, at_ms);
-        if at_ms < place.now_ms || is_due && !place.object.as_ref().is_some_and(is_skipped) {
+        if at_ms < place.now_ms || is_due {
             return None;
         }
         let mut object = place.object.clone();

@@ -45,7 +45,6 @@ struct History {
     end_ms: i64,
     /// Has the engine run with `--forget-after`?
     forgets: bool,
-    is_mixed: bool,
 }
 
 /// Lets the engine process `records` random records.
@@ -112,7 +111,6 @@ fn history(seed: u64, records: usize, forgets: bool) -> History {
         outputs,
         end_ms,
         forgets,
-        is_mixed: false,
     }
 }
 
@@ -166,7 +164,6 @@ fn check(history: &History) -> Result<(), Unexplained> {
         rules: &rules,
         clock: &clock,
         until_ms: history.end_ms,
-        is_mixed: history.is_mixed,
     };
     let nothing = Vec::new();
     let ids = history.inputs.keys().chain(history.outputs.keys());
@@ -182,27 +179,13 @@ fn check(history: &History) -> Result<(), Unexplained> {
 }
 
 #[test]
-fn an_earlier_release_may_be_late_but_may_not_lose_or_repeat_a_state() {
+fn a_state_that_is_published_late_is_a_finding() {
     for seed in 0..10 {
         let mut history = history(seed, 60, false);
         for input in history.inputs.values_mut().flatten() {
-            if !input.is_early(&rules(false)) {
-                input.at_ms -= 2_000;
-            }
+            input.at_ms -= 2_000;
         }
-        assert!(check(&history).is_err());
-        history.is_mixed = true;
-        assert_eq!(check(&history), Ok(()));
-        let right = history.outputs["site-0"].clone();
-        let are_states = |pair: &[Output]| pair.iter().all(|one| one.state.is_some());
-        let at = right.windows(2).position(are_states).unwrap();
-        for wrong in [
-            [&right[..at], &right[at + 1..]],
-            [&right[..=at], &right[at..]],
-        ] {
-            history.outputs.insert("site-0".to_owned(), wrong.concat());
-            assert!(check(&history).is_err(), "{seed}");
-        }
+        assert!(check(&history).is_err(), "{seed}");
     }
 }
 
@@ -315,7 +298,6 @@ fn objects_that_are_forgotten_without_the_setting_or_kept_despite_it_are_found()
         rules: &rules,
         clock: &clock,
         until_ms: due_ms,
-        is_mixed: false,
     };
     assert_eq!(timeline.overdue(&world, due_ms, 0), None);
     assert_eq!(
