@@ -359,7 +359,8 @@ mod tests {
         let timers = [("before", 20), ("bad", 30), ("after", 40), ("past", 5)];
         let mut task = Task::with_timers(Fragile, timers);
         task.advance(10);
-        // Timers alone are no reason for a commit.
+        // As if a record had set the timers.
+        task.time.event_ms = 10;
         task.pass(&InputRecord {
             offset: 0,
             timestamp_ms: Some(10),
