@@ -50,7 +50,7 @@ pub struct LoggedVote<'v> {
     more_fields: &'v str,
 }
 
-/// The fields are those of [`Event`].
+/// The fields are those of `Event` in `read/vote.rs`.
 #[derive(Serialize, Deserialize)]
 #[expect(missing_docs, reason = "they are explained at `Event`")]
 pub struct LoggedEvent<'v> {
@@ -99,7 +99,7 @@ impl Vote {
 }
 
 impl LoggedVote<'_> {
-    /// See [`Vote::page_request`].
+    /// See `Vote::page_request`.
     pub fn page_request(&self) -> Option<PageRequest<'_>> {
         let event = self.event.as_ref();
         let event = event.filter(|event| event.has_window && event.is_page())?;

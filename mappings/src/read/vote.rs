@@ -17,7 +17,7 @@ pub(crate) struct Slot {
     pub(crate) check: Option<String>,
 }
 
-/// What an item says. Most events of a log are never sent, so only [`Self::into_report`] makes the fields of a report.
+/// What an item says. Most events of a log are never sent, so only `into_report` makes the fields of a report.
 pub struct Vote {
     pub(crate) slot: Slot,
     pub(crate) verdict: RankedVerdict,

@@ -111,7 +111,7 @@ impl Headers {
         Some(value.as_deref())
     }
 
-    /// Adds a header unless there is one with this name. It comes first, so that [`Self::within_limit`] keeps it.
+    /// Adds a header unless there is one with this name. It comes first, so that `within_limit` keeps it.
     pub fn set_once(&mut self, name: &CStr, value: Option<Vec<u8>>) {
         if self.find(name).is_none() {
             self.0.insert(0, (name.to_owned(), value));

@@ -29,7 +29,7 @@ pub struct Tick {
     pub partition: i32,
     /// The wall clock of the instance that wrote the tick.
     pub issued_at_ms: i64,
-    /// Does another tick follow within [`TICK_INTERVAL_MS`]?
+    /// Does another tick follow within `TICK_INTERVAL_MS`?
     pub repeats: bool,
     /// The copies of all records before this time precede the tick. `None` stands for the time of the tick.
     #[serde(default, skip_serializing_if = "Option::is_none")]

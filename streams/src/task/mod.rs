@@ -273,7 +273,7 @@ impl<P: TaskProcessor> Task<P> {
             .unwrap_or(self.epochs.committed_offset)
     }
 
-    /// See [`InputPositions::inherit`].
+    /// See `InputPositions::inherit`.
     pub fn after_crash_of(mut self, crashed: &Self) -> Self {
         self.positions.inherit(&crashed.positions);
         self

@@ -1,7 +1,7 @@
 //! The latest report of each agent of one object, in a single buffer.
 //!
 //! Layout: an index of the votes, then the votes sorted by agent id, in the same format as in the stored row. Each vote
-//! has a head with its numbers ([`VoteHead`]) and the original report. Reports of one object usually start with the same
+//! has a head with its numbers (`VoteHead`) and the original report. Reports of one object usually start with the same
 //! bytes (frame and object id), so this common prefix is stored only once. The agent id is not stored separately if it
 //! is part of the report.
 
