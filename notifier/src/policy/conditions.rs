@@ -394,7 +394,7 @@ pub(super) fn of_warning(kind: WarningKind, about: &str) -> Condition {
             ..WARNING
         },
         WarningKind::FewReplicas => Condition {
-            // So long that no outage or planned work repeats the warning.
+            // This outlasts an outage or planned work, which would otherwise repeat the warning.
             quiet: Duration::from_hours(24),
             verdict: "TOO_FEW_REPLICAS",
             message: &[

@@ -292,7 +292,7 @@ impl<P: TaskProcessor> Task<P> {
         Ok(in_this_epoch || self.positions.has_offset(partition)?)
     }
 
-    /// Goes on at `offset`, because the input partition has no records before it. The next commit stores the offset, so
+    /// Continues at `offset`, because the input partition has no records before it. The next commit stores the offset, so
     /// that deleted records are counted once.
     pub(crate) fn skip_to(&mut self, partition: u32, offset: i64) {
         if partition == self.partition {
@@ -312,7 +312,7 @@ impl<P: TaskProcessor> Task<P> {
         }
     }
 
-    /// Goes on where a search has found the position in an input partition. If its log `has_changed`, some records may be
+    /// Continues where a search has found the position in an input partition. If its log `has_changed`, some records may be
     /// read a second time.
     pub(crate) fn resume(&mut self, partition: u32, resume: Resume, has_changed: bool) {
         self.skip_to(partition, resume.next);

@@ -1,4 +1,4 @@
-//! Makes sure that an input partition continues after the last processed record, also if its log was cut or copied to
+//! Makes sure that an input partition continues after the last processed record, even if its log was cut or copied to
 //! another cluster.
 //!
 //! Reading begins one record early, and that record is compared with the task's bookmark. If they differ, a thread searches

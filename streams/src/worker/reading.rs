@@ -67,7 +67,7 @@ impl<P: TaskProcessor> Worker<P> {
             .adapt_fetches(after.records > before.records, &self.tasks)
     }
 
-    /// If the input topic lacks the next record of a partition, finds out where that partition can continue.
+    /// If the input topic does not have the next record of a partition, finds out where that partition can continue.
     fn find_missing_offsets(&mut self) -> Result<(), WorkerError> {
         if self.input.check.has_doubts() {
             self.offset_is_missing |= self.input.is_record_overdue();

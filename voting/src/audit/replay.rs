@@ -107,7 +107,7 @@ impl<S: Scenario> Replay<S> {
         })
     }
 
-    /// Creates a replay that goes on from these rows of a changelog at the input offset `offset`, and keeps its outputs.
+    /// Creates a replay that continues from these rows of a changelog at the input offset `offset`, and keeps its outputs.
     pub(super) fn resume(
         processor: ScenarioProcessor<S>,
         partition: u32,

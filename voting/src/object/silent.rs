@@ -1,4 +1,4 @@
-//! Absence is no all-clear. An agent may fall silent because of the very trouble that it has reported.
+//! The absence of an agent does not end an alarm. An agent may fall silent because of the very trouble that it has reported.
 //!
 //! Its expired vote never counts, so it raises no alarm. But while another agent still reports the trouble, the remaining votes
 //! do not make the object normal either, unless they would have done so beside the expired one.

@@ -129,7 +129,7 @@ impl Census {
         }
         let is_only_voter = voters == 1;
         let has_one_alarm = alarms == 1;
-        // With a quorum of 0, absence is no statement: sensors see different things, and report only their findings.
+        // With a quorum of 0, an absent agent says nothing: sensors see different things, and report only their findings.
         let is_uncontested = is_only_voter && object.is_normal();
         let long_ago_ms = self.at_ms.saturating_sub(freshness_ms.min(MAX_LEAD_MS));
         for (position, vote) in object.votes.iter().enumerate() {
