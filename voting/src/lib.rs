@@ -24,10 +24,15 @@
 
 pub mod agents;
 pub mod audit;
+mod counting;
+mod incidents;
 pub mod object;
+mod operators;
 pub mod processor;
 mod rules;
 pub mod scenario;
 pub mod silences;
 pub mod snapshot;
+mod update;
+pub mod verdict;
 pub mod votes;

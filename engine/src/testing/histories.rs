@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use common::schema::{ObjectState, Severity, UNDETERMINED, Verdict as _};
-use voting::{object::silent::SILENT_AGENTS, scenario::Scenario};
+use voting::{scenario::Scenario, verdict::missing_voters::SILENT_AGENTS};
 
 use super::TestDriver;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use common::avro::registry::Registry;
 use streams::task::processor::{EARLIER_RELEASE, Reason};
-use voting::processor::late::LateReports;
+use voting::agents::late::LateReports;
 
 use crate::cluster::{Cluster, ClusterError, position::RecordPosition};
 

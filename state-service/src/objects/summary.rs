@@ -6,7 +6,7 @@ use common::{process::time::now_ms, schema::Severity};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use streams::{instance::query::LocalTask, store};
-use voting::processor::late::{LateReport, LateReports};
+use voting::agents::late::{LateReport, LateReports};
 
 use super::{ObjectResult, ObjectService, scenario::AnyScenario};
 use crate::cluster::{

@@ -7,8 +7,8 @@ use engine::scenario::Scenario;
 use mappings::Hooks;
 use streams::{task::rules_id::RulesId, worker::ProcessorFactory};
 use voting::{
-    agents::{activity::AgentActivity, signatures::Keyring},
-    processor::{Codecs, ScenarioProcessor, late::LateReports},
+    agents::{activity::AgentActivity, late::LateReports, signatures::Keyring},
+    processor::{Codecs, ScenarioProcessor},
 };
 
 use super::{

@@ -11,6 +11,7 @@ use super::{
 
 pub mod activity;
 pub mod changes;
+pub mod late;
 pub mod missed;
 pub mod mutes;
 mod pace;

@@ -22,7 +22,7 @@ use streams::{
 };
 
 use super::replay::{Replay, ReplayedOutput};
-use crate::{processor::ScenarioProcessor, scenario::Scenario};
+use crate::{scenario::Scenario, update::ScenarioProcessor};
 
 /// Why a published record is not checked. The text completes "because".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]

@@ -26,10 +26,8 @@ use streams::{
 
 use super::routines::RoutinePeriods;
 use crate::{
-    agents::mutes::Mutes,
-    object::Object,
-    processor::{ScenarioProcessor, view},
-    scenario::Scenario,
+    agents::mutes::Mutes, object::Object, processor::view, scenario::Scenario,
+    update::ScenarioProcessor,
 };
 
 /// The task's changes are written to its store when they have this size, in bytes.

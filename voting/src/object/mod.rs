@@ -6,41 +6,35 @@ use common::{
     process::panics,
     schema::{
         Acknowledgement, Basis, Cause, Evidence, Fields, Incident, IncidentDetails, Phase,
-        Severity, Silence, Verdict,
+        Severity, Silence, UNDETERMINED, Verdict,
     },
 };
 use serde::{Deserialize, Serialize};
 
-use super::{
+use crate::{
     agents::changes::ChangeId,
     object::history::{HistoryCommand, TransitionHistory},
     scenario::{Case, Previous, Scenario, VoteOf, VoteValue, judge::Judge},
     silences::SilenceSchedule,
     votes::{
-        AnyTally as _, Ballot, Decision, Opinion, StoredValue, VotePace, Votes, checks::Checks,
-        expiry, first_report::AlarmVotes, packed::VoteHead,
+        AnyTally as _, Ballot, Decision, Opinion, StoredValue, VotePace, Votes,
+        checks::{Check, Checks},
+        expiry,
+        first_report::{AlarmVotes, TroubleThreshold},
+        packed::VoteHead,
     },
 };
-use crate::votes::first_report::TroubleThreshold;
 
-mod checks;
-pub(crate) mod copies;
 mod details;
 pub(crate) mod early;
-pub(crate) mod events;
-pub(crate) mod exclusions;
-pub(crate) mod grace;
 pub mod history;
-pub(crate) mod hold;
 mod numbers;
-mod pruning;
+pub(crate) mod parts;
 pub(crate) mod row;
-pub mod silent;
 mod stored;
 
 pub use super::votes::checks::Event;
-pub(crate) use checks::{CheckApplied, CheckRefusal, MAX_AGENT_BYTES, is_routine};
-pub use exclusions::Withdrawal;
+pub use parts::Withdrawal;
 pub(crate) use row::{class_of_row, has_exclusions, split_class, verdict_of_row};
 pub use row::{has_incident, has_silence, is_overridden};
 pub use stored::{AgentVote, ExcludedVote, StoredCheck, StoredObject};
@@ -50,7 +44,7 @@ pub use stored::{AgentVote, ExcludedVote, StoredCheck, StoredObject};
 pub(crate) const MAX_COMMAND_BYTES: usize = LARGEST_RECORD_BYTES / 8;
 
 /// Maximum length of [`Scenario::why`], in bytes.
-const MAX_WHY_BYTES: usize = 200;
+pub(crate) const MAX_WHY_BYTES: usize = 200;
 const KEPT: &str = "kept after an outage, until the agents have had time to report again";
 
 /// The fields of a state that are not stored, because they depend on the rules and the time.
@@ -127,18 +121,18 @@ pub struct Object<S: Scenario> {
     pub votes: Votes,
     /// `None` unless an agent has checks.
     pub(crate) checks: Option<Box<Checks>>,
-    pub(crate) event_alarm: Option<Box<events::EventAlarm>>,
+    pub(crate) event_alarm: Option<Box<parts::EventAlarm>>,
     /// `None` unless a vote is muted or withdrawn.
-    pub(crate) exclusions: Option<Box<exclusions::Exclusions>>,
+    pub(crate) exclusions: Option<Box<parts::Exclusions>>,
     /// `None` unless agents are awaited after an outage.
-    pub(crate) grace: Option<Box<grace::GracePeriod>>,
+    pub(crate) grace: Option<Box<parts::GracePeriod>>,
     /// `None` unless copied votes count, or are awaited.
-    pub(crate) copies: Option<Box<copies::CopiedVotes>>,
+    pub(crate) copies: Option<Box<parts::CopiedVotes>>,
     /// `None` unless signed reports have come from a fast clock.
     pub(crate) early_reports: Option<Box<early::EarlyReports>>,
     /// `None` unless an alarm is held, or was released.
-    pub(crate) hold: Option<Box<hold::AlarmHold>>,
-    tally: S::Tally,
+    pub(crate) hold: Option<Box<parts::AlarmHold>>,
+    pub(crate) tally: S::Tally,
 }
 
 /// What [`Object::expire`] has removed.
@@ -164,9 +158,9 @@ pub enum VoteOutcome {
 /// The position of an agent's vote in the object, existing or new.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VotePosition {
-    vote: Result<usize, usize>,
+    pub(crate) vote: Result<usize, usize>,
     /// What the existing vote has added to the tally; `None` if it does not count.
-    ballot: Option<Ballot>,
+    pub(crate) ballot: Option<Ballot>,
     /// The pace of the new vote.
     pub(crate) pace: VotePace,
 }
@@ -190,7 +184,7 @@ impl VotePosition {
             .is_some_and(|vote| threshold.is_reached_by(vote))
     }
 
-    fn free(at: usize) -> Self {
+    pub(crate) fn free(at: usize) -> Self {
         Self {
             vote: Err(at),
             ballot: None,
@@ -341,7 +335,7 @@ impl<S: Scenario> Object<S> {
     }
 
     /// The position of an agent's vote, existing or new.
-    fn position_of(&self, agent_id: &str) -> VotePosition {
+    pub(crate) fn position_of(&self, agent_id: &str) -> VotePosition {
         let vote = self.votes.find(agent_id);
         let ballot = vote.ok().and_then(|at| self.votes.head(at).ballot());
         VotePosition {
@@ -369,7 +363,7 @@ impl<S: Scenario> Object<S> {
 
     /// Stores the vote of an agent as `verdict`. `value` is what it adds to the tally, if it counts.
     #[inline(always)]
-    fn set_vote<V>(
+    pub(crate) fn set_vote<V>(
         &mut self,
         at: VotePosition,
         opinion: &Opinion<'_, V>,
@@ -544,7 +538,7 @@ impl<S: Scenario> Object<S> {
     }
 
     #[inline(always)]
-    fn fresh_vote(&self, scenario: Judge<'_, S>, now_ms: i64) -> Decision<S::Verdict> {
+    pub(crate) fn fresh_vote(&self, scenario: Judge<'_, S>, now_ms: i64) -> Decision<S::Verdict> {
         if self.has_had_events()
             && let Some(decision) = self.decide_with_events(&self.case(scenario, now_ms))
         {
@@ -638,7 +632,7 @@ impl<S: Scenario> Object<S> {
             .grace
             .as_deref()
             .filter(|_| self.vote(scenario, now_ms) != self.fresh_vote(scenario, now_ms))
-            .and_then(grace::GracePeriod::last_end_ms);
+            .and_then(parts::GracePeriod::last_end_ms);
         let why = match kept_until_ms {
             Some(_) => Some(KEPT.to_owned()),
             None => self.why(current, scenario, now_ms),
@@ -683,7 +677,7 @@ impl<S: Scenario> Object<S> {
     }
 
     #[inline(always)]
-    fn case<'c>(&'c self, scenario: Judge<'c, S>, now_ms: i64) -> Case<'c, S> {
+    pub(crate) fn case<'c>(&'c self, scenario: Judge<'c, S>, now_ms: i64) -> Case<'c, S> {
         Case {
             tally: &self.tally,
             previous: self.previous(),
@@ -861,4 +855,41 @@ pub fn verdict_index<V: Verdict>(verdict: V) -> u8 {
 #[must_use]
 pub fn verdict_at<V: Verdict>(index: u8) -> Option<V> {
     V::from_index(index)
+}
+
+/// The bytes of a report, from its `parts`, for an imagined or awaited vote. They are left out unless the scenario reads them.
+pub(crate) fn report_for<S: Scenario>(parts: &[&[u8]]) -> Vec<u8> {
+    match S::READS_REPORTS {
+        true => parts.concat(),
+        false => Vec::new(),
+    }
+}
+
+/// Orders checks: verdicts by their severity and then by their index, and numbers by their value.
+pub(crate) fn seriousness<S: Scenario>(check: &Check) -> (bool, Option<Severity>, i64) {
+    (
+        check.is_trouble,
+        verdict_of::<S>(check.vote).map(S::Verdict::severity),
+        check.vote.rank::<VoteOf<S>>(),
+    )
+}
+
+/// The verdict of this vote; `None` for a number.
+fn verdict_of<S: Scenario>(vote: StoredValue) -> Option<S::Verdict> {
+    let vote = vote
+        .read::<VoteOf<S>>()
+        .filter(|vote| vote.number().is_none())?;
+    S::Verdict::named(&vote.label())
+}
+
+/// Is this vote for a routine verdict? Such a vote reports no trouble.
+pub(crate) fn is_routine<S: Scenario>(vote: StoredValue) -> bool {
+    verdict_of::<S>(vote).is_some_and(S::Verdict::is_routine)
+}
+
+/// The name of the verdict at this index.
+pub(crate) fn verdict_name<S: Scenario>(index: Option<u8>) -> &'static str {
+    index
+        .and_then(verdict_at::<S::Verdict>)
+        .map_or(UNDETERMINED, |verdict| verdict.name())
 }

@@ -13,16 +13,11 @@ use serde::de::DeserializeOwned;
 use streams::{store::OBJECT_LAYOUT, task::processor::Value};
 
 use super::{
-    CurrentState, Object, OverrideRow,
-    copies::CopiedVotes,
-    details,
+    CurrentState, Object, OverrideRow, details,
     early::EarlyReports,
-    events::EventAlarm,
-    exclusions::Exclusions,
-    grace::GracePeriod,
     history::TransitionHistory,
-    hold::AlarmHold,
     numbers::{ExactNumbers, InRow},
+    parts::{AlarmHold, CopiedVotes, EventAlarm, Exclusions, GracePeriod},
 };
 use crate::{
     agents::changes::ChangeId,

@@ -11,14 +11,12 @@ use streams::{
     task::processor::{Context, Failure, TaskRequest, Value as _},
 };
 
-use super::{
-    ScenarioProcessor, changes::ObjectKey, findings::Findings, new_rules::is_outdated,
-    update::ObjectUpdate,
-};
+use super::new_rules::is_outdated;
 use crate::{
     agents::changes::{Change, Suppressions},
     object::{Explanation, Object},
     scenario::Scenario,
+    update::{Effects, ObjectUpdate, ScenarioProcessor, changes::ObjectKey},
 };
 
 impl<S: Scenario> ScenarioProcessor<S> {
@@ -139,7 +137,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         }
         object.timer_ms = None;
         // The cause of a panic may be temporary, so there is a second attempt.
-        let mut found = Findings::default();
+        let mut found = Effects::default();
         if !update.try_finish(object, &mut found)? && !update.try_finish(object, &mut found)? {
             update.skip_timer(object);
         }
@@ -152,11 +150,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
 
 impl<S: Scenario> ObjectUpdate<'_, S> {
     /// Handles what has expired. Returns `false` if the scenario has panicked.
-    fn try_finish(
-        &mut self,
-        object: &mut Object<S>,
-        found: &mut Findings,
-    ) -> Result<bool, Failure> {
+    fn try_finish(&mut self, object: &mut Object<S>, found: &mut Effects) -> Result<bool, Failure> {
         let version = object.current.as_ref().map(|current| current.version);
         if panics::catch(|| self.finish(object, Cause::Expiry, found)).is_ok() {
             return Ok(true);

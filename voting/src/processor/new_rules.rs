@@ -5,10 +5,10 @@
 
 use common::{process::panics, schema::Basis};
 
-use super::ScenarioProcessor;
 use crate::{
     object::{CurrentState, Object, verdict_index},
     scenario::{Scenario, judge::Judge},
+    update::ScenarioProcessor,
 };
 
 /// Do the rules that took effect at `at_ms` give the object another verdict, or an earlier expiry?

@@ -14,10 +14,12 @@ use streams::task::{
     processor::{Context, Failure},
 };
 
-use super::{ScenarioProcessor, findings::Findings, update::ObjectUpdate, view};
 use crate::{
-    object::{CurrentState, Object, OverrideRow, history::TransitionHistory, verdict_index},
+    object::{
+        CurrentState, Object, OverrideRow, history::TransitionHistory, verdict_index, verdict_name,
+    },
     scenario::Scenario,
+    update::{Effects, ObjectUpdate, ScenarioProcessor},
 };
 
 static STORED_FORMS: LazyLock<Vec<Schema>> =
@@ -54,7 +56,7 @@ pub(super) fn reconcile<S: Scenario>(
         if object.is_empty() {
             entry.remove();
         } else {
-            update.finish(object, Cause::Expiry, &mut Findings::default());
+            update.finish(object, Cause::Expiry, &mut Effects::default());
         }
         return Ok(());
     }
@@ -66,7 +68,7 @@ pub(super) fn reconcile<S: Scenario>(
         update.archive_beginning(object);
     }
     let version = object.current.as_ref().map(|current| current.version);
-    update.finish(object, Cause::Expiry, &mut Findings::default());
+    update.finish(object, Cause::Expiry, &mut Effects::default());
     if object.current.as_ref().map(|current| current.version) == version {
         if is_changed {
             update.publish(object);
@@ -156,7 +158,7 @@ fn continue_from<S: Scenario>(
         object.set_verdict_since(state.verdict_since_ms.unwrap_or(state.since_ms));
     }
     let Some(decided) = decided.filter(|decided| {
-        (view::name::<S>(decided.verdict), decided.basis) != (&*state.verdict, state.basis)
+        (verdict_name::<S>(decided.verdict), decided.basis) != (&*state.verdict, state.basis)
     }) else {
         return false;
     };

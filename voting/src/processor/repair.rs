@@ -11,12 +11,14 @@ use streams::task::{
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{ScenarioProcessor, reconcile, update::ObjectUpdate, view};
+use super::reconcile;
 use crate::{
     object::{
         CurrentState, Object, history::TransitionHistory, row::current_of_row, verdict_index,
+        verdict_name,
     },
     scenario::{Scenario, VoteOf},
+    update::{ObjectUpdate, ScenarioProcessor},
     votes::{Opinion, StoredValue},
 };
 
@@ -29,7 +31,7 @@ fn fingerprint(verdict: &[u8], since_ms: i64, version: i64) -> u64 {
 
 fn of_current<S: Scenario>(current: &CurrentState) -> u64 {
     fingerprint(
-        view::name::<S>(current.verdict).as_bytes(),
+        verdict_name::<S>(current.verdict).as_bytes(),
         current.since_ms,
         current.version,
     )

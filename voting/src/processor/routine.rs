@@ -6,13 +6,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use streams::task::processor::Value as _;
 
-use super::{
-    Codecs,
-    view::{name, to_state, vote_label},
-};
+use super::view::{to_state, vote_label};
 use crate::{
-    object::{Object, verdict_at, verdict_of_row},
+    object::{Object, verdict_at, verdict_name, verdict_of_row},
     scenario::{Scenario, VoteOf, judge::Judge},
+    update::Codecs,
 };
 
 /// Maximum number of expiries that are tried to find the end of a verdict.
@@ -122,7 +120,7 @@ fn votes_end_ms<S: Scenario>(
             .votes
             .iter()
             .any(|vote| vote.counted && vote_label::<S>(vote.verdict) == verdict);
-        if !has_vote && name::<S>(object.current.as_ref()?.verdict) != verdict {
+        if !has_vote && verdict_name::<S>(object.current.as_ref()?.verdict) != verdict {
             break;
         }
         end_ms = Some(expire_next(&mut object, scenario)?);

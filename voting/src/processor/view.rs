@@ -16,17 +16,15 @@ use streams::{
     task::processor::Value as _,
 };
 
-use super::{
-    Codecs,
-    evidence::{self, KindTally},
-};
 use crate::{
+    incidents::evidence::{self, KindTally},
     object::{
         CurrentState, Explanation, Object, OverrideRow, StoredObject, VoteOutcome, class_of_row,
         has_incident, history::TransitionHistory, is_overridden, split_class, verdict_at,
-        verdict_index, verdict_of_row,
+        verdict_index, verdict_name, verdict_of_row,
     },
     scenario::{Scenario, VoteOf, VoteValue, judge::Judge},
+    update::Codecs,
     votes::{Measurement, Opinion, StoredValue, first_report::TroubleThreshold},
 };
 
@@ -52,8 +50,8 @@ macro_rules! fields {
 fields! { |id, current, object, explanation, votes|
     object_id: id,
     scenario: S::name(),
-    verdict: name::<S>(current.verdict),
-    previous_verdict: current.previous.map(name::<S>),
+    verdict: verdict_name::<S>(current.verdict),
+    previous_verdict: current.previous.map(verdict_name::<S>),
     basis: current.basis,
     cause: current.cause,
     since_ms: current.since_ms,
@@ -255,7 +253,7 @@ pub fn alarm<S: Scenario>(
         kind,
         peak_rate: peak.and_then(|peak| peak.rate),
         exact_peak_rate: peak.and_then(|peak| peak.exact_rate),
-        overruled: is_overruled.then(|| name::<S>(voted).to_owned()),
+        overruled: is_overruled.then(|| verdict_name::<S>(voted).to_owned()),
         state: match has_alarm {
             true => None,
             false => state_of(scenario, codecs, object_id, &object, now_ms),
@@ -299,7 +297,7 @@ pub fn transitions<S: Scenario>(row: &[u8]) -> Result<Vec<Transition>, String> {
         Transition {
             version: entry.version,
             at_ms: entry.at_ms,
-            verdict: name::<S>(entry.verdict).to_owned(),
+            verdict: verdict_name::<S>(entry.verdict).to_owned(),
             basis: entry.basis,
             cause: entry.cause,
             action,
@@ -319,7 +317,7 @@ pub fn verdicts<S: Scenario>() -> impl Iterator<Item = &'static str> {
 /// The name of the verdict in an object's stored row; `None` before the first decision.
 #[must_use]
 pub fn verdict<S: Scenario>(row: &[u8]) -> Option<&'static str> {
-    verdict_of_row(row).map(name::<S>)
+    verdict_of_row(row).map(verdict_name::<S>)
 }
 
 /// Maximum number of votes that [`votes_needed`] tries.
@@ -465,7 +463,7 @@ pub fn count<S: Scenario>(
     let mut found: BTreeMap<_, _> = verdicts::<S>().map(|verdict| (verdict, 0)).collect();
     for (class, count) in store.counts().unwrap_or_default() {
         let (index, _) = split_class::<S>(class);
-        *found.entry(name::<S>(Some(index))).or_default() += count;
+        *found.entry(verdict_name::<S>(Some(index))).or_default() += count;
     }
     Ok(Some(found))
 }
@@ -481,8 +479,9 @@ pub fn digest<S: Scenario>(
     loop {
         if let Some(digests) = store.digests() {
             let digests = digests.into_iter();
-            let wanted =
-                digests.filter(|(class, _)| is_wanted(name::<S>(Some(split_class::<S>(*class).0))));
+            let wanted = digests.filter(|(class, _)| {
+                is_wanted(verdict_name::<S>(Some(split_class::<S>(*class).0)))
+            });
             return Ok(wanted.map(|(_, digest)| digest).sum());
         }
         store.count_some(class_of_row::<S>)?;
@@ -512,7 +511,7 @@ pub fn scan_findings<S: Scenario>(
     let is_listed =
         |class| verdict_at::<S::Verdict>(split_class::<S>(class).0).is_some_and(is_finding);
     store.scan_ids(class_of_row::<S>, is_listed, |id, class| {
-        visit(id, name::<S>(Some(split_class::<S>(class).0)));
+        visit(id, verdict_name::<S>(Some(split_class::<S>(class).0)));
     })
 }
 
@@ -527,7 +526,7 @@ pub fn count_idle<S: Scenario>(store: &Store) -> u64 {
 
 fn override_<S: Scenario>(row: &OverrideRow) -> Override {
     Override {
-        verdict: name::<S>(Some(row.verdict)).to_owned(),
+        verdict: verdict_name::<S>(Some(row.verdict)).to_owned(),
         operator: row.operator.clone(),
         note: row.note.clone(),
         set_at_ms: row.set_at_ms,
@@ -539,12 +538,6 @@ fn override_<S: Scenario>(row: &OverrideRow) -> Override {
 fn severity<S: Scenario>(index: Option<u8>) -> Option<Severity> {
     let verdict = index.and_then(verdict_at::<S::Verdict>);
     verdict.map(S::Verdict::severity)
-}
-
-pub(crate) fn name<S: Scenario>(index: Option<u8>) -> &'static str {
-    index
-        .and_then(verdict_at::<S::Verdict>)
-        .map_or(UNDETERMINED, |verdict| verdict.name())
 }
 
 /// What an agent has voted for, as text.

@@ -12,8 +12,8 @@ use super::{
 };
 use crate::{
     object::{
-        grace::GracePeriod,
         history::TransitionHistory,
+        parts::GracePeriod,
         row::{self, ObjectRow},
     },
     votes::{

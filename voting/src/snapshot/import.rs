@@ -19,10 +19,8 @@ use super::{
 use crate::{
     object::{
         CurrentState, Object, OverrideRow,
-        copies::CopiedVotes,
-        grace::{AwaitedVote, GracePeriod},
         history::{HistoryEntry, TransitionHistory},
-        hold::AlarmHold,
+        parts::{AlarmHold, AwaitedVote, CopiedVotes, GracePeriod},
     },
     processor::repair::adopt_state,
     scenario::{Scenario, VoteOf, checked_opinion},
@@ -132,14 +130,16 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
 
     /// The row of an object. Fails if it is inconsistent, or if the rules lack one of its verdicts or votes.
     pub fn row(&self, exported: ExportedObject) -> Result<Vec<u8>> {
-        let mut object = Object::<S>::default();
-        object.timer_ms = exported.timer_ms;
-        object.acknowledgement = exported.acknowledgement;
-        object.silence = exported.silence;
-        object.schedule = exported.silence_schedule;
-        object.evidence = exported.evidence;
-        object.exclusions = exported.exclusions;
-        object.incident = exported.incident;
+        let mut object = Object::<S> {
+            timer_ms: exported.timer_ms,
+            acknowledgement: exported.acknowledgement,
+            silence: exported.silence,
+            schedule: exported.silence_schedule,
+            evidence: exported.evidence,
+            exclusions: exported.exclusions,
+            incident: exported.incident,
+            ..Object::default()
+        };
         if let Some(incident) = &mut object.incident {
             incident.verdict = self.new_name(&incident.verdict).to_owned();
         }

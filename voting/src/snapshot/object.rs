@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 use super::Vocabulary;
 use crate::{
     object::{
-        copies::CopyWays, early::EarlyReports, events::EventAlarm, exclusions::Exclusions,
-        history::HistoryCommand, hold::AlarmRelease,
+        early::EarlyReports,
+        history::HistoryCommand,
+        parts::{AlarmRelease, CopyWays, EventAlarm, Exclusions},
     },
     silences::SilenceSchedule,
     votes::{

@@ -1,0 +1,12 @@
+//! Which reports count? Stores each report in its object, and removes it from the tally when its
+//! [validity](crate::votes::validity) ends. Start at `reports.rs`.
+
+mod checks;
+pub(crate) mod clocks;
+mod combined_events;
+mod copies;
+mod expiry;
+mod forgetting;
+mod leading_check;
+mod pruning;
+mod reports;

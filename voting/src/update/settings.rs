@@ -1,0 +1,165 @@
+//! The processor of one partition, and its settings.
+
+use std::{cell::Cell, collections::BTreeMap, sync::Arc};
+
+use common::schema::incident::CALM_FOR_MS;
+use streams::task::rules_id::RulesId;
+
+use super::{Codecs, partition};
+use crate::{
+    agents::{activity::AgentActivity, late::LateReports, signatures::Keyring},
+    scenario::{Scenario, judge::Judge},
+    votes::first_report::TroubleThreshold,
+};
+
+/// By default, a report counts for at most a week, whatever it says; in ms.
+const MAX_VALIDITY_MS: i64 = 7 * 86_400_000;
+
+/// Processes the objects of one task.
+pub struct ScenarioProcessor<S: Scenario> {
+    /// The rules.
+    pub scenario: Arc<S>,
+    /// The encoders and decoders of its records.
+    pub codecs: Arc<Codecs<S>>,
+    pub(crate) max_skew_ms: i64,
+    /// A report counts for at most this time, in ms.
+    pub(crate) max_validity_ms: i64,
+    /// An idle object is removed after this time, in ms.
+    pub(crate) forget_after_ms: Option<i64>,
+    pub(crate) rules: RulesId,
+    /// From which number on a vote reports a problem.
+    pub threshold: TroubleThreshold,
+    /// From `--weight`, by agent.
+    pub(crate) weights: BTreeMap<String, u32>,
+    /// See [`set_new_rules`](streams::task::hooks::TaskProcessor::set_new_rules).
+    pub(crate) new_rules_ms: Option<i64>,
+    /// An incident is over when its object has been normal for this time, in ms.
+    pub(crate) calm_for_ms: i64,
+    /// When a late report may be logged again, in ms since 1970: a normal one, and one of trouble.
+    pub(crate) warns_again_ms: [Cell<i64>; 2],
+    pub(crate) late: Arc<LateReports>,
+    /// When a report was last added to `late`, in ms since 1970.
+    pub(crate) late_added_ms: Cell<i64>,
+    pub(crate) partition: partition::PartitionState,
+    pub(crate) activity: Option<Arc<AgentActivity>>,
+    /// Set if all records need signatures.
+    pub(crate) keys: Option<Arc<Keyring>>,
+    /// Can a report be too old for its object, although it is its agent's newest? That needs `keys` or held verdicts. One flag
+    /// for both saves each report a test.
+    pub checks_report_age: bool,
+    /// Without `keys`, these say whether commands need signatures.
+    pub(crate) command_keys: Arc<Keyring>,
+    /// Set by a replay for a record that the service has refused.
+    pub(crate) ignores_records: bool,
+}
+
+impl<S: Scenario> ScenarioProcessor<S> {
+    /// Creates a processor. Reports observed more than `max_skew_ms` in the future count from their arrival.
+    #[must_use]
+    pub fn new(scenario: Arc<S>, codecs: Arc<Codecs<S>>, max_skew_ms: i64) -> Self {
+        Self {
+            forget_after_ms: scenario.forget_after_ms(),
+            max_validity_ms: MAX_VALIDITY_MS,
+            rules: RulesId::default(),
+            threshold: TroubleThreshold::new(scenario.trouble_from()),
+            checks_report_age: !scenario.held_verdicts().is_empty(),
+            weights: BTreeMap::new(),
+            new_rules_ms: None,
+            scenario,
+            codecs,
+            max_skew_ms,
+            calm_for_ms: CALM_FOR_MS,
+            warns_again_ms: [i64::MIN; 2].map(Cell::new),
+            late: Arc::default(),
+            late_added_ms: Cell::new(i64::MIN),
+            partition: partition::PartitionState::default(),
+            activity: None,
+            keys: None,
+            command_keys: Arc::default(),
+            ignores_records: false,
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn judge(&self) -> Judge<'_, S> {
+        self.codecs.judge(&self.scenario)
+    }
+
+    /// Sets the weights of agents. They apply to each vote that the scenario leaves at the weight 1.
+    #[must_use]
+    pub fn with_weights(mut self, weights: BTreeMap<String, u32>) -> Self {
+        self.weights = weights;
+        self
+    }
+
+    /// Sets how long an object must be normal until its incident is over, in ms. The default is a minute.
+    #[must_use]
+    pub fn with_calm_for(mut self, calm_for_ms: i64) -> Self {
+        self.calm_for_ms = calm_for_ms;
+        self
+    }
+
+    /// Sets the longest time for which a report with `valid_until_ms` counts, in ms. The default is a week.
+    #[must_use]
+    pub fn with_max_validity(mut self, max_validity_ms: i64) -> Self {
+        self.max_validity_ms = max_validity_ms;
+        self
+    }
+
+    /// Removes objects that have had no fresh vote, override, silence or incident for this time, in ms. With `None`,
+    /// [`Scenario::forget_after_ms`] decides.
+    #[must_use]
+    pub fn with_forget_after(mut self, forget_after_ms: Option<i64>) -> Self {
+        self.forget_after_ms = forget_after_ms.or(self.scenario.forget_after_ms());
+        self
+    }
+
+    /// Sets where the processor notes reports that are too old to count.
+    #[must_use]
+    pub fn with_late_reports(mut self, late: Arc<LateReports>) -> Self {
+        self.late = late;
+        self
+    }
+
+    /// Sets where the processor notes which agents it hears.
+    #[must_use]
+    pub fn with_activity(mut self, activity: Arc<AgentActivity>) -> Self {
+        self.activity = Some(activity);
+        self
+    }
+
+    /// With `keys`, records count only if they are signed with one of them.
+    #[must_use]
+    pub fn with_signatures(mut self, keys: Option<Arc<Keyring>>) -> Self {
+        self.checks_report_age |= keys.is_some();
+        self.keys = keys;
+        self
+    }
+
+    /// Commands count only if an instance has signed them, from the time that `keys` name.
+    #[must_use]
+    pub fn with_signed_commands(mut self, keys: Arc<Keyring>) -> Self {
+        self.command_keys = keys;
+        self
+    }
+
+    /// Does not log reports that are too old to count.
+    #[must_use]
+    pub fn without_warnings(mut self) -> Self {
+        self.warns_again_ms = [i64::MAX; 2].map(Cell::new);
+        self
+    }
+
+    /// Sets the fingerprint of the rules, by which `verify` finds those that were in force.
+    #[must_use]
+    pub fn with_rules_id(self, rules_id: u64) -> Self {
+        self.with_rules(RulesId::new(rules_id, 0))
+    }
+
+    /// Like [`Self::with_rules_id`], with the meaning of the rules.
+    #[must_use]
+    pub fn with_rules(mut self, rules: RulesId) -> Self {
+        self.rules = rules;
+        self
+    }
+}

@@ -1,0 +1,330 @@
+//! The grace period after an outage, in which agents could not report.
+//!
+//! Votes expire as usual, so an expired vote never counts. But the object remembers the votes that it has lost to the outage.
+//! Until their agents have had time to report again, it keeps its verdict, unless these votes would make no difference.
+//!
+//! While the copies for an object are behind, a record that has taken another way can overtake them. For that object, their lag is
+//! an outage, too.
+
+use std::ops::Range;
+
+use common::schema::Basis;
+use streams::task::{
+    Original,
+    clock::{LogClock, MAX_GAP_MS, remembered_until_ms},
+};
+
+use crate::{
+    agents::mutes::Mutes,
+    object::{
+        Object, is_routine,
+        parts::{AwaitedVote, GracePeriod},
+        report_for, seriousness, verdict_at,
+    },
+    scenario::{Case, Scenario, VoteOf, judge::Judge},
+    votes::{
+        Decision, MAX_VOTES_BYTES, Opinion, StoredValue,
+        checks::{Check, Validity, grace_ms},
+    },
+};
+
+/// Maximum size of the awaited votes of an object, in bytes. It is enough for some thousand votes.
+const MAX_BYTES: usize = MAX_VOTES_BYTES / 8;
+
+impl GracePeriod {
+    /// Upper limit for the size in memory and in a row, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        let all = self.awaited.iter();
+        all.map(|((agent_id, _), vote)| bytes(agent_id, &vote.check))
+            .sum()
+    }
+
+    pub(crate) fn first_end_ms(&self) -> Option<i64> {
+        self.awaited.values().map(|vote| vote.until_ms).min()
+    }
+
+    pub(crate) fn last_end_ms(&self) -> Option<i64> {
+        self.awaited.values().map(|vote| vote.until_ms).max()
+    }
+
+    /// The last report about a check before the outage, if it is awaited.
+    pub(crate) fn get(&self, agent_id: &str, check_id: &str) -> Option<&Check> {
+        let key = (agent_id.to_owned(), check_id.to_owned());
+        Some(&self.awaited.get(&key)?.check)
+    }
+
+    pub(crate) fn awaits_trouble(&self) -> bool {
+        self.awaited.values().any(|vote| vote.check.is_trouble)
+    }
+
+    pub(crate) fn awaits_muted(&self, mutes: &Mutes, now_ms: i64) -> bool {
+        self.awaited
+            .keys()
+            .any(|(agent, _)| mutes.until_ms(agent.as_bytes(), now_ms).is_some())
+    }
+
+    /// Stops waiting for some agents. Returns `true` if one of them had voted for trouble.
+    pub(crate) fn exclude(&mut self, is_excluded: impl Fn(&str) -> bool) -> bool {
+        let removed = self
+            .awaited
+            .extract_if(.., |(agent, _), _| is_excluded(agent));
+        removed.filter(|(_, vote)| vote.check.is_trouble).count() > 0
+    }
+}
+
+fn bytes(agent_id: &str, check: &Check) -> usize {
+    agent_id.len() + check.id.len() + check.bytes()
+}
+
+/// A time in which reports could not reach an object. Times are in ms since 1970.
+struct Interruption {
+    time: Range<i64>,
+    /// Votes that were observed before this time are awaited.
+    covers_ms: i64,
+    /// No wait ends before this time.
+    earliest_end_ms: i64,
+}
+
+impl Interruption {
+    fn of_outage(time: Range<i64>) -> Self {
+        Self {
+            // The clock of the agent may be a little ahead.
+            covers_ms: time.start + MAX_GAP_MS,
+            earliest_end_ms: i64::MIN,
+            time,
+        }
+    }
+
+    fn of_copy_lag(time: Range<i64>) -> Self {
+        Self {
+            // Reports from this time arrive after it, and may expire before newer ones arrive.
+            covers_ms: time.end,
+            // While the lag goes on, each end of a wait costs a timer.
+            earliest_end_ms: time.end.saturating_add(MAX_GAP_MS),
+            time,
+        }
+    }
+
+    /// Until when a vote is awaited: afterwards, its agent gets as much time as the vote was valid for.
+    fn until_ms(&self, check: &Check, freshness_ms: i64) -> i64 {
+        let valid_ms = match check.validity {
+            Validity::EndsAt(end_ms) => grace_ms(check.observed_at_ms, end_ms),
+            _ => check
+                .expiry_ms(freshness_ms)
+                .saturating_sub(check.voted_at_ms()),
+        };
+        self.time
+            .end
+            .saturating_add(valid_ms)
+            .clamp(self.earliest_end_ms, remembered_until_ms(&self.time))
+    }
+}
+
+impl<S: Scenario> Object<S> {
+    /// Begins to wait for the votes that expire now because of an outage. Call this before they are removed. `original` is set if
+    /// a copy has brought the object to this time.
+    #[inline]
+    pub(crate) fn await_votes(
+        &mut self,
+        scenario: &S,
+        clock: &LogClock,
+        original: Option<Original>,
+        now_ms: i64,
+    ) {
+        let outages = clock.outages_at(now_ms).cloned();
+        let mut all = Vec::from_iter(outages.map(Interruption::of_outage));
+        if self.may_lack_copies(original) {
+            all.extend(clock.copy_lag_at(now_ms).map(Interruption::of_copy_lag));
+        }
+        if !all.is_empty() {
+            self.await_votes_after(scenario, &all, now_ms);
+        }
+    }
+
+    #[cold]
+    fn await_votes_after(&mut self, scenario: &S, all: &[Interruption], now_ms: i64) {
+        let freshness_ms = scenario.freshness_ms();
+        let mut grace = self.grace.take().unwrap_or_default();
+        // The interruption may go on, or another one may have cut the grace period short.
+        let last = all.iter().max_by_key(|one| one.time.end);
+        for vote in grace.awaited.values_mut() {
+            if let Some(last) = last.filter(|last| last.time.end > vote.resumed_ms) {
+                vote.resumed_ms = last.time.end;
+                vote.until_ms = vote.until_ms.max(last.until_ms(&vote.check, freshness_ms));
+            }
+        }
+        // If the decision depends on the time, votes lose their effect before they expire.
+        let is_fading = scenario.decides_every_ms().is_some();
+        let mut size = grace.bytes();
+        for (agent_id, check) in self.counted_checks(freshness_ms) {
+            // A routine verdict, such as a ban, gets no grace period: an alarm that ends too early hides trouble, but a
+            // ban that ends too late blocks a client.
+            if check.validity != Validity::Freshness && is_routine::<S>(check.vote) {
+                continue;
+            }
+            let is_lost = is_fading || check.expiry_ms(freshness_ms) <= now_ms;
+            let later = all
+                .iter()
+                .filter(|one| check.observed_at_ms < one.covers_ms);
+            let ends = later.map(|one| (one.until_ms(&check, freshness_ms), one.time.end));
+            let Some((until_ms, resumed_ms)) = ends.max() else {
+                continue;
+            };
+            let more = bytes(agent_id, &check);
+            if is_lost && !check.has_ended() && until_ms > now_ms && size + more <= MAX_BYTES {
+                let key = (agent_id.to_owned(), check.id.clone());
+                grace.awaited.entry(key).or_insert_with(|| {
+                    size += more;
+                    AwaitedVote {
+                        check,
+                        resumed_ms,
+                        until_ms,
+                    }
+                });
+            }
+        }
+        self.grace = Some(grace);
+    }
+
+    /// The checks of all agents whose vote counts, as they are awaited. A plain vote is a check without a name.
+    fn counted_checks(&self, freshness_ms: i64) -> Vec<(&str, Check)> {
+        let mut all = Vec::new();
+        for vote in self.votes.iter().filter(|vote| vote.counted) {
+            let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
+            match self.checks.as_ref().and_then(|all| all.of(vote.agent)) {
+                None => {
+                    let report = report_for::<S>(&vote.report);
+                    let validity = match vote.pace.lifetime_ms(freshness_ms) < freshness_ms {
+                        true => Validity::SilentAt(vote.expiry_ms(freshness_ms)),
+                        false => Validity::Freshness,
+                    };
+                    all.push((
+                        agent_id,
+                        Check {
+                            report,
+                            validity,
+                            ..self.plain_check(&vote)
+                        },
+                    ));
+                }
+                Some(agent) => {
+                    for check in agent.checks() {
+                        let mut awaited = check.outline();
+                        if !check.overrules_report() {
+                            awaited.report = report_for::<S>(&[&check.report]);
+                        }
+                        all.push((agent_id, awaited));
+                    }
+                }
+            }
+        }
+        all
+    }
+
+    /// Call this when a report was stored. A report from the time of the outage does not end the wait, because the
+    /// agent had queued it, and will send newer ones next.
+    #[cold]
+    pub(crate) fn note_awaited(
+        &mut self,
+        opinion: &Opinion<'_, VoteOf<S>>,
+        check_id: &str,
+        report: &[u8],
+    ) {
+        let Some(grace) = &mut self.grace else { return };
+        let has_room = !S::READS_REPORTS || grace.bytes() + report.len() <= MAX_BYTES;
+        let key = (opinion.agent_id.to_owned(), check_id.to_owned());
+        match grace.awaited.get_mut(&key) {
+            Some(vote) if opinion.observed_at_ms < vote.resumed_ms && has_room => {
+                vote.check.report = report_for::<S>(&[report]);
+                vote.check.vote = StoredValue::of(opinion.verdict);
+                vote.check.weight = opinion.weight;
+                vote.check.is_trouble = self.trouble.threshold.is_reached_by(opinion.verdict);
+            }
+            _ => drop(grace.awaited.remove(&key)),
+        }
+    }
+
+    /// Stops waiting for the votes whose time is up. Returns `true` if trouble has turned out to have ended as announced.
+    #[cold]
+    pub(crate) fn end_grace(&mut self, now_ms: i64) -> bool {
+        let Some(grace) = &mut self.grace else {
+            return false;
+        };
+        for (_, vote) in grace
+            .awaited
+            .extract_if(.., |_, vote| vote.until_ms <= now_ms)
+        {
+            grace.has_trouble_ended |= matches!(vote.check.validity, Validity::EndsAt(_));
+        }
+        let has_trouble_ended = grace.has_trouble_ended;
+        self.grace.take_if(|grace| grace.awaited.is_empty());
+        has_trouble_ended
+    }
+
+    /// The present decision, if it stays although the fresh votes decide for `fresh`.
+    #[cold]
+    pub(crate) fn kept_decision(
+        &self,
+        scenario: Judge<'_, S>,
+        fresh: Decision<S::Verdict>,
+        now_ms: i64,
+    ) -> Option<Decision<S::Verdict>> {
+        let grace = self.grace.as_ref()?;
+        let current = self.current.as_ref()?;
+        let present = match current.basis {
+            Basis::Votes => Decision::Verdict(verdict_at(current.verdict?)?),
+            Basis::Tie => Decision::Tie,
+            Basis::NoQuorum => Decision::NoQuorum,
+            _ => return None,
+        };
+        if present == fresh || grace.awaited.is_empty() {
+            return None;
+        }
+        let awaited = grace
+            .awaited
+            .iter()
+            .map(|((id, _), vote)| (&**id, &vote.check));
+        (self.decide_with(scenario, awaited, now_ms) != fresh).then_some(present)
+    }
+
+    /// Decides as if these checks, each with its agent, had been repeated now.
+    pub(crate) fn decide_with<'c>(
+        &self,
+        scenario: Judge<'_, S>,
+        repeated: impl Iterator<Item = (&'c str, &'c Check)>,
+        now_ms: i64,
+    ) -> Decision<S::Verdict> {
+        let counted = self.counted_checks(scenario.freshness_ms());
+        let counted = counted
+            .iter()
+            .map(|(id, check)| (*id, check, check.voted_at_ms()));
+        let mut all = Vec::from_iter(counted);
+        for (agent_id, check) in repeated {
+            all.push((agent_id, check, now_ms));
+        }
+        // The most serious check of an agent comes last.
+        all.sort_by_cached_key(|(agent_id, check, at_ms)| {
+            (*agent_id, seriousness::<S>(check), *at_ms)
+        });
+        let mut imagined = Self::default();
+        for (agent_id, check, at_ms) in all {
+            let vote = Opinion::new("", agent_id, check.vote, at_ms).with_weight(check.weight);
+            imagined.put_vote(imagined.position_of(agent_id), &vote, true, &check.report);
+            if S::READS_REPORTS {
+                let checks = imagined.checks.get_or_insert_default();
+                let mut agent = checks.take(agent_id).unwrap_or_default();
+                agent.insert(check.clone());
+                checks.put(agent_id, agent);
+            }
+        }
+        let case = Case {
+            tally: &imagined.tally,
+            votes: &imagined.votes,
+            checks: imagined.checks.as_deref().or(self.checks.as_deref()),
+            has_trouble: !imagined.trouble.is_empty(),
+            ..self.case(scenario, now_ms)
+        };
+        self.decide_with_events(&case)
+            .unwrap_or_else(|| scenario.decide_case(&case))
+    }
+}

@@ -1,0 +1,5 @@
+//! Which verdict follows?
+
+mod grace;
+mod hold;
+pub mod missing_voters;
