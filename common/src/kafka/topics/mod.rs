@@ -1,10 +1,6 @@
-//! The topics of an application: names, settings, and how they are created and checked.
+//! The settings of topics, and how they are checked.
 
-use std::{
-    collections::HashMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, bail};
 use futures_util::future::join_all;
@@ -14,8 +10,14 @@ use rdkafka::{
     client::Client,
     error::{KafkaError, KafkaResult, RDKafkaErrorCode},
     metadata::{MetadataBroker, MetadataTopic},
-    producer::Producer as _,
 };
+
+mod creation;
+mod names;
+mod waiting;
+
+pub use names::{TopicNames, check_application_id};
+pub use waiting::{wait_at_most, wait_for, wait_for_access, wait_for_source};
 
 pub use crate::kafka::LARGEST_RECORD_BYTES;
 use crate::kafka::{
@@ -76,63 +78,6 @@ const OPTIONAL: [&str; 6] = [
 
 /// The names and values of settings of a new topic.
 type Pairs = Vec<(&'static str, &'static str)>;
-
-/// The topics of one application, named after its id.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TopicNames {
-    /// `<id>.reports`: the reports of agents and the commands of operators.
-    pub reports: String,
-    /// `<id>.states`: the output, with one record for each change of an object's state.
-    pub states: String,
-    /// `<id>.changelog`: internal topic with the rows of all stores. Instances restore their stores from it.
-    pub changelog: String,
-    /// `<id>.instances`: internal topic in which each instance says that it runs and which partitions it has.
-    pub instances: String,
-    /// `<id>.plans`: internal topic with the current assignment of partitions to instances.
-    pub plans: String,
-    /// `<id>.dead-letters`: the records of `<id>.reports` that could not be processed.
-    pub dead_letters: String,
-    /// `<id>.incidents`: the archive of incidents, and of the messages about them. Only scenarios have it.
-    pub incidents: String,
-}
-
-impl TopicNames {
-    /// The names of all topics of the application `application_id`.
-    #[must_use]
-    pub fn of(application_id: &str) -> Self {
-        let name = |what: &str| format!("{application_id}.{what}");
-        Self {
-            reports: name("reports"),
-            states: name("states"),
-            changelog: name("changelog"),
-            instances: name("instances"),
-            plans: name("plans"),
-            dead_letters: name("dead-letters"),
-            incidents: name("incidents"),
-        }
-    }
-
-    /// The topic in which a processor can keep a record of events, beside its states. Scenarios keep incidents there.
-    #[must_use]
-    pub fn archive(&self) -> &str {
-        &self.incidents
-    }
-}
-
-/// Checks an application id. All topic names begin with it, so it must consist of characters that Kafka allows in them.
-///
-/// # Errors
-/// Returns the rule that the id breaks.
-pub fn check_application_id(id: &str) -> Result<String, String> {
-    let legal = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-    if id.is_empty() || id.len() > 200 || !id.chars().all(legal) {
-        return Err(
-            "an application id is 1 to 200 of a-z, A-Z, 0-9, '.', '_' and '-' (it starts topic names)"
-                .into(),
-        );
-    }
-    Ok(id.to_owned())
-}
 
 /// What a program requires of a topic. A missing topic is created accordingly.
 #[derive(Debug, Clone)]
@@ -411,105 +356,6 @@ impl TopicAdmin {
         })
     }
 
-    /// Creates a topic with as many replicas and optional settings as the brokers accept. Returns `false` if settings are
-    /// left out, or if the topic exists already.
-    async fn create(&self, spec: &TopicSpec, replication: i32) -> anyhow::Result<bool> {
-        let defaults = self.broker_defaults().await;
-        let is_explicit = replication >= 1;
-        let mut replicas = if is_explicit {
-            replication
-        } else {
-            defaults.replicas.unwrap_or(REPLICAS).max(REPLICAS)
-        };
-        loop {
-            let refusal = match self.create_with(spec, replicas, defaults).await? {
-                Creation::Done { is_as_specified } => return Ok(is_as_specified),
-                Creation::Refused(refusal) => refusal,
-            };
-            match replicas_after(replicas, refusal.code) {
-                Some(next) if !is_explicit => replicas = next,
-                _ => return Err(refusal.of_creation(&spec.name, replicas)),
-            }
-        }
-    }
-
-    /// Tries to create a topic with this number of replicas, and as many of its optional settings as the brokers accept.
-    async fn create_with(
-        &self,
-        spec: &TopicSpec,
-        replicas: i32,
-        defaults: BrokerDefaults,
-    ) -> anyhow::Result<Creation> {
-        let (topic, timeout) = (&spec.name, self.timeout);
-        let partitions = i32::try_from(spec.partitions).context("partitions")?;
-        let mut wanted = spec.config.clone();
-        wanted.push((CLEANUP_POLICY, policy(spec.compact)));
-        if defaults.need_minimum(replicas)
-            && wanted.iter().all(|(key, _)| *key != MIN_INSYNC_REPLICAS)
-        {
-            wanted.push((MIN_INSYNC_REPLICAS, "2"));
-        }
-        let (mut reasons, mut last_code) = (Vec::new(), RDKafkaErrorCode::Unknown);
-        // Each cluster has its own words for a refused setting, so only trying tells which one it is.
-        for (settings, left_out) in choices(&wanted) {
-            let name = topic.clone();
-            let refusal = ask(&self.admin, move |client| {
-                kafka::access::create_topic(
-                    client,
-                    &name,
-                    (partitions, replicas),
-                    &settings,
-                    timeout,
-                )
-            });
-            let refusal = refusal
-                .await
-                .with_context(|| format!("cannot create topic {topic}"))?;
-            let Some((code, words)) = refusal else {
-                tracing::info!(topic, partitions, replicas, "topic created");
-                for (key, value) in &left_out {
-                    let why = reasons.join("; ");
-                    tracing::warn!(
-                        topic,
-                        why,
-                        "the brokers refuse {key}={value}, so the topic has their default"
-                    );
-                }
-                let is_as_specified = left_out.is_empty();
-                return Ok(Creation::Done { is_as_specified });
-            };
-            if code == RDKafkaErrorCode::TopicAlreadyExists {
-                let is_as_specified = false;
-                return Ok(Creation::Done { is_as_specified });
-            }
-            if !reasons.contains(&words) {
-                reasons.push(words);
-            }
-            last_code = code;
-            if !is_unsupported(code) {
-                break;
-            }
-        }
-        Ok(Creation::Refused(Refusal {
-            code: last_code,
-            words: reasons.join("; "),
-        }))
-    }
-
-    async fn broker_defaults(&self) -> BrokerDefaults {
-        // The defaults matter only from three replicas on, and one of three brokers may be down.
-        let [broker, _, ..] = self.brokers[..] else {
-            return BrokerDefaults::default();
-        };
-        match describe(&self.admin, ResourceSpecifier::Broker(broker), self.timeout).await {
-            Ok(settings) => BrokerDefaults {
-                replicas: value(&settings, "default.replication.factor"),
-                min_in_sync: value(&settings, MIN_INSYNC_REPLICAS),
-            },
-            Err(_) => BrokerDefaults::default(),
-        }
-    }
-
     /// Returns a warning if topics of the application have fewer replicas than new ones would get. `replication` is
     /// `--replication-factor`.
     #[must_use]
@@ -576,88 +422,6 @@ impl TopicAdmin {
     }
 }
 
-/// The outcome of an attempt to create a topic.
-enum Creation {
-    /// The topic exists now.
-    Done {
-        is_as_specified: bool,
-    },
-    Refused(Refusal),
-}
-
-/// Why the brokers have rejected a request.
-struct Refusal {
-    code: RDKafkaErrorCode,
-    words: String,
-}
-
-impl Refusal {
-    fn with_context(self, context: String) -> anyhow::Error {
-        let refusal = BrokerRefusal {
-            error: KafkaError::AdminOp(self.code),
-            words: self.words,
-        };
-        anyhow::Error::new(refusal).context(context)
-    }
-
-    fn of_creation(self, topic: &str, replicas: i32) -> anyhow::Error {
-        let advice = match (self.code, replicas) {
-            (RDKafkaErrorCode::InvalidReplicationFactor, 1..) => {
-                format!(": fewer than {replicas} brokers are running, see --replication-factor")
-            }
-            (RDKafkaErrorCode::InvalidReplicationFactor, _) => {
-                ": too few brokers are running, see --replication-factor".to_owned()
-            }
-            _ => String::new(),
-        };
-        self.with_context(format!("cannot create topic {topic}{advice}"))
-    }
-}
-
-/// What the brokers give a new topic. A value is `None` if this program may not read the brokers' settings.
-#[derive(Clone, Copy, Default)]
-struct BrokerDefaults {
-    replicas: Option<i32>,
-    min_in_sync: Option<i32>,
-}
-
-impl BrokerDefaults {
-    /// Does a new topic with this number of replicas need `min.insync.replicas=2`? A higher default is kept.
-    fn need_minimum(self, replicas: i32) -> bool {
-        let replicas = match replicas {
-            BROKERS_DEFAULT => self.replicas,
-            _ => Some(replicas),
-        };
-        matches!(
-            (replicas, self.min_in_sync),
-            (Some(3..), Some(1)) | (Some(3), None)
-        )
-    }
-}
-
-/// Does `code` mean that the cluster accepts this request from no user? Managed products answer so for settings that they lack.
-fn is_unsupported(code: RDKafkaErrorCode) -> bool {
-    use RDKafkaErrorCode::{
-        InvalidConfig, InvalidRequest, PolicyViolation, UnsupportedFeature, UnsupportedVersion,
-    };
-    matches!(
-        code,
-        PolicyViolation | InvalidConfig | InvalidRequest | UnsupportedFeature | UnsupportedVersion
-    )
-}
-
-/// The replication factor to try after the brokers have rejected `replicas` with `code`; `None` if no other one would help.
-///
-/// Only trying tells how many brokers a cluster has: its metadata omits a broker that is down, but that broker can get replicas.
-fn replicas_after(replicas: i32, code: RDKafkaErrorCode) -> Option<i32> {
-    match (replicas, code) {
-        (BROKERS_DEFAULT, _) => None,
-        (1, RDKafkaErrorCode::InvalidReplicationFactor) => Some(BROKERS_DEFAULT),
-        (_, RDKafkaErrorCode::InvalidReplicationFactor) => Some(replicas - 1),
-        _ => is_unsupported(code).then_some(BROKERS_DEFAULT),
-    }
-}
-
 /// How many replicas an existing topic should have. `replication` is `--replication-factor`.
 fn expected_replicas(replication: i32, running_brokers: usize) -> usize {
     let wanted = match replication {
@@ -665,22 +429,6 @@ fn expected_replicas(replication: i32, running_brokers: usize) -> usize {
         _ => REPLICAS,
     };
     running_brokers.min(wanted.unsigned_abs() as usize)
-}
-
-/// All ways to divide `wanted` into settings that are kept and [`OPTIONAL`] ones that are left out, the best first.
-fn choices(wanted: &Pairs) -> Vec<(Pairs, Pairs)> {
-    let mut choices = vec![(wanted.clone(), Pairs::new())];
-    for optional in OPTIONAL {
-        let Some(pair) = wanted.iter().find(|(key, _)| *key == optional) else {
-            continue;
-        };
-        for (mut kept, mut left_out) in choices.clone() {
-            kept.retain(|other| other != pair);
-            left_out.push(*pair);
-            choices.push((kept, left_out));
-        }
-    }
-    choices
 }
 
 impl TopicSpec {
@@ -800,96 +548,6 @@ fn value<T: std::str::FromStr>(settings: &ConfigResource, key: &str) -> Option<T
     settings.get(key)?.value.as_ref()?.parse().ok()
 }
 
-/// Waits until the topic `name` exists, for a service that uses the topic of another one.
-///
-/// # Errors
-/// The Kafka settings are invalid, the brokers refuse to describe the topic, or it is missing for five minutes.
-pub async fn wait_for(kafka: &ClientConfig, name: &str) -> anyhow::Result<()> {
-    let needs = [Need::topic(name, &[Operation::Describe])];
-    wait_at_most(kafka, &needs, Duration::from_mins(5)).await
-}
-
-/// Waits until the brokers answer and all topics of `needs` exist.
-///
-/// # Errors
-/// The Kafka settings are invalid, a topic is missing for a minute, or this program lacks a permission. In the last case,
-/// the error is [`MissingAcls`].
-pub async fn wait_for_access(kafka: &ClientConfig, needs: &[Need]) -> anyhow::Result<()> {
-    wait_at_most(kafka, needs, Duration::from_mins(1)).await
-}
-
-/// Like [`wait_for_access`]. `timeout` begins when the brokers first say that a topic is missing.
-///
-/// # Errors
-/// Fails like [`wait_for_access`].
-pub async fn wait_at_most(
-    kafka: &ClientConfig,
-    needs: &[Need],
-    timeout: Duration,
-) -> anyhow::Result<()> {
-    let advice = |topic: &str| {
-        let application = topic.rsplit_once('.').map_or(topic, |(id, _)| id);
-        format!(
-            "start the state service of {application}, which creates it, or correct the application id"
-        )
-    };
-    wait_with_advice(kafka, needs, timeout, advice).await
-}
-
-/// Like [`wait_for`], for the topic of `--source-topic`.
-pub async fn wait_for_source(kafka: &ClientConfig, name: &str) -> anyhow::Result<()> {
-    let needs = [Need::topic(name, &[Operation::Describe])];
-    let advice = |_: &str| "create it, or correct --source-topic".to_owned();
-    wait_with_advice(kafka, &needs, Duration::from_mins(5), advice).await
-}
-
-/// `advice` says what to do about a missing topic.
-async fn wait_with_advice(
-    kafka: &ClientConfig,
-    needs: &[Need],
-    timeout: Duration,
-    advice: fn(&str) -> String,
-) -> anyhow::Result<()> {
-    let mut missing_since = None;
-    let mut pause = Duration::from_millis(100);
-    loop {
-        // Create a new client for each attempt: a client that has lost all brokers may not find them again.
-        let client: kafka::Producer =
-            kafka::create(kafka).context("the Kafka settings make no client")?;
-        let needs = needs.to_vec();
-        let ask = move || {
-            let answer = permissions::ask(client.client(), &needs, Duration::from_secs(5));
-            kafka::native::serve_logs(client.client());
-            answer
-        };
-        let asked = tokio::task::spawn_blocking(ask).await;
-        match asked.context("asking for the topics")? {
-            Ok(answer) if !answer.lacking.is_empty() => {
-                return Err(MissingAcls(answer.lacking).into());
-            }
-            Ok(answer) => match answer.absent().next() {
-                None => return Ok(()),
-                Some(topic) => {
-                    let advice = advice(topic);
-                    if missing_since.get_or_insert_with(Instant::now).elapsed() >= timeout {
-                        bail!("topic {topic} does not exist: {advice}");
-                    }
-                    tracing::warn!(
-                        topic,
-                        "the topic does not exist yet, waiting for it: {advice}"
-                    );
-                }
-            },
-            Err(error) => {
-                let error = kafka::explain(&error.into());
-                tracing::warn!(%error, "Kafka does not answer yet, trying again");
-            }
-        }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(Duration::from_secs(5));
-    }
-}
-
 /// The form in which manifests, exports and source positions store the id of a topic.
 #[must_use]
 pub fn topic_id_text(id: u128) -> String {
@@ -900,79 +558,49 @@ fn policy(compact: bool) -> &'static str {
     if compact { "compact" } else { "delete" }
 }
 
+/// Why the brokers have rejected a request.
+struct Refusal {
+    code: RDKafkaErrorCode,
+    words: String,
+}
+
+impl Refusal {
+    fn with_context(self, context: String) -> anyhow::Error {
+        let refusal = BrokerRefusal {
+            error: KafkaError::AdminOp(self.code),
+            words: self.words,
+        };
+        anyhow::Error::new(refusal).context(context)
+    }
+
+    fn of_creation(self, topic: &str, replicas: i32) -> anyhow::Error {
+        let advice = match (self.code, replicas) {
+            (RDKafkaErrorCode::InvalidReplicationFactor, 1..) => {
+                format!(": fewer than {replicas} brokers are running, see --replication-factor")
+            }
+            (RDKafkaErrorCode::InvalidReplicationFactor, _) => {
+                ": too few brokers are running, see --replication-factor".to_owned()
+            }
+            _ => String::new(),
+        };
+        self.with_context(format!("cannot create topic {topic}{advice}"))
+    }
+}
+
+/// Does `code` mean that the cluster accepts this request from no user? Managed products answer so for settings that they lack.
+fn is_unsupported(code: RDKafkaErrorCode) -> bool {
+    use RDKafkaErrorCode::{
+        InvalidConfig, InvalidRequest, PolicyViolation, UnsupportedFeature, UnsupportedVersion,
+    };
+    matches!(
+        code,
+        PolicyViolation | InvalidConfig | InvalidRequest | UnsupportedFeature | UnsupportedVersion
+    )
+}
+
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
-
-    use futures_util::FutureExt as _;
-
     use super::*;
-
-    #[tokio::test]
-    async fn a_program_can_end_while_it_waits_for_brokers() {
-        // Accepts connections, and never answers.
-        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = silent.local_addr().unwrap().to_string();
-        let mut kafka = ClientConfig::new();
-        kafka.set("bootstrap.servers", address);
-        let looking = TopicAdmin::look(&kafka, Duration::from_millis(100));
-        assert!(looking.now_or_never().is_none());
-    }
-
-    #[test]
-    fn the_least_important_setting_is_left_out_first() {
-        let (required, large, small) = ((CLEANUP_POLICY, "compact"), LARGE_RECORDS, SMALL_SEGMENTS);
-        let expected = [
-            (vec![required, large, small], vec![]),
-            (vec![required, large], vec![small]),
-            (vec![required, small], vec![large]),
-            (vec![required], vec![small, large]),
-        ];
-        assert_eq!(choices(&vec![required, large, small]), expected);
-    }
-
-    #[test]
-    fn a_rejected_replication_factor_is_lowered_or_left_to_the_brokers() {
-        use RDKafkaErrorCode::{
-            InvalidReplicationFactor, PolicyViolation, RequestTimedOut, TopicAuthorizationFailed,
-        };
-        for (replicas, code, expected) in [
-            (3, InvalidReplicationFactor, Some(2)),
-            (2, InvalidReplicationFactor, Some(1)),
-            (1, InvalidReplicationFactor, Some(BROKERS_DEFAULT)),
-            (3, PolicyViolation, Some(BROKERS_DEFAULT)),
-            (BROKERS_DEFAULT, InvalidReplicationFactor, None),
-            (BROKERS_DEFAULT, PolicyViolation, None),
-            (3, RequestTimedOut, None),
-            (3, TopicAuthorizationFailed, None),
-        ] {
-            assert_eq!(
-                replicas_after(replicas, code),
-                expected,
-                "{replicas} {code}"
-            );
-        }
-    }
-
-    #[test]
-    fn three_replicas_get_a_minimum_unless_the_brokers_have_one() {
-        for (asked, replicas, min_in_sync, expected) in [
-            (3, None, None, true),
-            (3, Some(1), Some(1), true),
-            (3, Some(3), Some(2), false),
-            (2, Some(1), Some(1), false),
-            (5, None, None, false),
-            (BROKERS_DEFAULT, Some(3), Some(1), true),
-            (BROKERS_DEFAULT, None, None, false),
-        ] {
-            let defaults = BrokerDefaults {
-                replicas,
-                min_in_sync,
-            };
-            let case = (asked, replicas, min_in_sync);
-            assert_eq!(defaults.need_minimum(asked), expected, "{case:?}");
-        }
-    }
 
     #[test]
     fn no_more_replicas_are_expected_than_brokers_or_the_setting_allow() {
