@@ -109,7 +109,7 @@ async function undoMute(id) {
 
 /** @param {Agent} agent */
 function mute({ agent_id: id, mute: before }) {
-  const what = h("p", {}, "The votes of ", h("b", {}, foreign(idText(id))), " stop counting on all objects, until the mute ends.");
+  const what = h("p", {}, "The votes of ", h("b", {}, foreign(idText(id))), " stop counting on all objects, until the mute ends. Its present votes do not come back then.");
   askOrder("Mute", [what], { "1d": ENDS["1d"] },
     (fields) => command("PUT", mutePath(id), fields, `${idText(id)} is muted`, before ? undefined : () => undoMute(id)));
 }

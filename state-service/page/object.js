@@ -254,7 +254,7 @@ export class ObjectView {
     ]).filter(Boolean);
     const order = (what, text, { operator, note, expires_at_ms, ends_with_incident }) =>
       h("li", { "data-key": what }, text, h("b", {}, h("bdi", { translate: "no" }, operator ?? "an operator")), note && [": ", h("bdi", {}, note)],
-        expires_at_ms && [", until ", time(expires_at_ms, "minute")], ends_with_incident && ", until the agents recover", " ",
+        expires_at_ms && [", until ", time(expires_at_ms, "minute")], ends_with_incident && (state.incident ? ", until the agents recover or report another problem" : ", until the next alarm"), " ",
         h("button", { type: "button", "aria-label": `End the ${what}`, onclick: () => this.#end(what) }, "End"));
     const { acknowledgement, silence, override } = state;
     return [

@@ -130,7 +130,7 @@ function objectItem({ object_id: id, scenario, silence, override }) {
     h("div", { class: "title" }, h("p", { class: "covered" }, nameLink(id, scenario.url + objectLink(id))),
       button("End", `the ${what} of ${id}`, () => endIn(scenario.url, id, what))),
     h("p", {}, orderedBy(override ? `Set to ${words(override.verdict)}` : "Silenced", order)),
-    h("p", { class: "quiet" }, order.expires_at_ms ? `Ends in ${duration(order.expires_at_ms - clock.now())}` : override?.ends_with_incident ? "Ends when the agents recover" : "No end", scenario.name && ` · ${scenario.name}`));
+    h("p", { class: "quiet" }, order.expires_at_ms ? `Ends in ${duration(order.expires_at_ms - clock.now())}` : override?.ends_with_incident ? "Ends with its incident, or with another alarm" : "No end", scenario.name && ` · ${scenario.name}`));
 }
 
 export class SilencesView {

@@ -21,8 +21,8 @@ export const isFromSilentAgent = (vote) => silent.agentIds.includes(vote.agent_i
 /** Does a normal verdict rest only on the votes of silent agents? @param {{severity: ?string, override: ?object, votes: Vote[]}} state */
 export const isUnwatched = ({ severity, override, votes }) => severity === "NORMAL" && !override && votes.length > 0 && votes.every(isFromSilentAgent);
 
-/** Does an alarm stay until an operator releases it? The first clause of `why` says so. @param {{why?: ?string}} state */
-export const isHeld = ({ why }) => Boolean(why?.split("; ")[0].endsWith("is held until an operator releases it"));
+/** Does an alarm stay until an operator releases it? @param {{reason?: ?string}} state */
+export const isHeld = ({ reason }) => reason === "HELD";
 
 /** The number of votes for each verdict, the most frequent first. @param {Vote[]} votes */
 function tally(votes) {

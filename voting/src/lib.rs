@@ -6,19 +6,24 @@
 //! Authors of scenarios need only [`scenario`], which they find as `engine::scenario`.
 //! The rest can change with any release. Tests that need a test driver are in `engine/src/tests/voting`.
 //!
-//! Start reading at `ScenarioProcessor::vote` in `processor/reports.rs`, which stores a report, and continue with
-//! `ObjectUpdate::finish` in `processor/update.rs`, which decides and publishes. Each folder imports only from those above it in this
+//! Start reading at `ScenarioProcessor::vote` in `counting/reports.rs`, which stores a report, and continue with
+//! `ObjectUpdate::finish` in `processor/finish.rs`, which decides and publishes. Each folder imports only from those above it in this
 //! table:
 //!
 //! | folder | job |
 //! |---|---|
-//! | [`votes`] | the latest report, the pace and the checks of each agent, and for how long they count |
+//! | [`votes`] | the latest report, the pace and the checks of each agent; `validity.rs` says for how long they count |
 //! | `rules` | ready-made decisions: majority, k of n, histogram |
 //! | [`scenario`] | the trait that a scenario implements, and the case that its rule sees |
 //! | [`silences`] | the silences for patterns, and what they mean for one object |
 //! | [`agents`] | what is known about agents apart from their votes: activity, mutes and signatures |
-//! | [`object`] | the state of one object, and its stored row |
-//! | [`processor`] | applies reports, commands and timers to objects, and publishes states and incidents |
+//! | [`object`] | the data of one object, and its stored row |
+//! | `update` | what each step of a change works with: the settings, the time and the outputs |
+//! | `counting` | **which reports count?** |
+//! | `verdict` | **which verdict follows?** |
+//! | `incidents` | **what does the incident record?** |
+//! | `operators` | **what did operators do?** |
+//! | [`processor`] | runs these steps for each report, command and timer, and publishes the states |
 //! | [`snapshot`] | converts rows to the lines of an export file, and back |
 //! | [`audit`] | replays past records, for `backtest` and `verify` |
 
@@ -34,5 +39,5 @@ pub mod scenario;
 pub mod silences;
 pub mod snapshot;
 mod update;
-pub mod verdict;
+mod verdict;
 pub mod votes;

@@ -2,11 +2,13 @@
 
 use serde_json::Value;
 
+use super::{ObjectState, VerdictReason};
 use crate::avro::{AvroError, Schema};
 
 /// Optional fields that may be missing from a stored record, in groups, the newest first. A record without one group is also
 /// without all newer ones.
-const LATER_FIELDS: [&[&str]; 3] = [
+const LATER_FIELDS: [&[&str]; 4] = [
+    &["reason"],
     &[
         "exact_peak_rate",
         "exact_rate",
@@ -32,6 +34,17 @@ pub fn stored_forms(schema: &str) -> Result<Vec<Schema>, AvroError> {
         }
     }
     Ok(forms)
+}
+
+/// The reason of a stored state that has it only in words.
+pub(super) fn reason_of(state: &ObjectState) -> Option<VerdictReason> {
+    let first_clause = state.why.as_deref()?.split("; ").next()?;
+    if first_clause.ends_with("is held until an operator releases it") {
+        return Some(VerdictReason::Held);
+    }
+    first_clause
+        .starts_with("released by ")
+        .then_some(VerdictReason::Dismissed)
 }
 
 fn remove_fields(schema: &mut Value, names: &[&str]) {

@@ -62,7 +62,7 @@ pub use mutes::{MUTES_IN_FORCE, Mute, MutesInForce};
 pub use site_attack::{
     SITE_ATTACK_REPORT, SiteAttackReport, SiteAttackReportRead, SiteAttackVerdict,
 };
-pub use state::ObjectState;
+pub use state::{ObjectState, VerdictReason};
 
 /// Avro schema of [`ObjectState`].
 pub const STATE: &str = include_schema!("state.avsc");
@@ -284,7 +284,7 @@ pub struct Override {
     pub set_at_ms: i64,
     /// When the override expires, in ms since 1970. `None`: it has no fixed end.
     pub expires_at_ms: Option<i64>,
-    /// Does it dismiss an alarm, and end when the agents have recovered?
+    /// Is it a dismissal? That ends with the open incident, and with any other alarm.
     #[serde(default)]
     pub ends_with_incident: bool,
 }

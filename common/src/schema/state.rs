@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Acknowledgement, Basis, Cause, Evidence, Fields, Incident, Override, Severity, Silence, Vote,
+    legacy,
 };
 
 /// The trusted state of one object, published at every transition.
@@ -64,27 +65,46 @@ pub struct ObjectState {
     /// The fields that the scenario adds; `None` if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fields: Option<Fields>,
+    /// The step that has decided the verdict. Old records may lack it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<VerdictReason>,
 }
 
-impl ObjectState {
-    /// While an alarm is held, the first clause of [`Self::why`] ends with these words. The page looks for them, too.
-    #[doc(hidden)]
-    pub const HELD: &str = "is held until an operator releases it";
-    /// After a release, [`Self::why`] begins with these words.
-    #[doc(hidden)]
-    pub const RELEASED: &str = "released by ";
+/// The step that has decided a verdict. Later releases can add reasons.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+#[non_exhaustive]
+pub enum VerdictReason {
+    /// The scenario's rule has decided from the reports that count.
+    Rule,
+    /// The rule has found the object normal, but only from the ends of alerts. No agent has reported its health.
+    AlertsEnded,
+    /// The verdict is kept, because one monitor has ended its alert while another agent still reports the problem.
+    AlertStillOpen,
+    /// The object would be normal only because agents of its incident have fallen silent.
+    AgentsSilent,
+    /// The verdict is kept, because agents could not report during an outage.
+    KeptAfterOutage,
+    /// An operator has dismissed or released the alarm.
+    Dismissed,
+    /// An alarm stays until an operator releases it. An override or a more serious verdict may hide it.
+    Held,
+    /// An operator has set the verdict.
+    Override,
+}
 
+crate::avro::put::enums!(VerdictReason);
+
+impl ObjectState {
     /// Does the object have an alarm that only an operator can end? An override or a more serious verdict may hide it.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        let first_clause = self.why.as_deref().and_then(|why| why.split("; ").next());
-        first_clause.is_some_and(|clause| clause.ends_with(Self::HELD))
+        self.reason.or_else(|| legacy::reason_of(self)) == Some(VerdictReason::Held)
     }
 
-    /// Is the object normal because an operator has recently released its alarm?
+    /// Is the object normal because an operator has dismissed or released its alarm?
     #[must_use]
     pub fn is_released(&self) -> bool {
-        let why = self.why.as_deref();
-        why.is_some_and(|why| why.starts_with(Self::RELEASED))
+        self.reason.or_else(|| legacy::reason_of(self)) == Some(VerdictReason::Dismissed)
     }
 }

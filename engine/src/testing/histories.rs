@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use common::schema::{ObjectState, Severity, UNDETERMINED, Verdict as _};
-use voting::{scenario::Scenario, verdict::missing_voters::SILENT_AGENTS};
+use common::schema::{Severity, UNDETERMINED, Verdict as _, VerdictReason};
+use voting::scenario::Scenario;
 
 use super::TestDriver;
 
@@ -50,7 +50,7 @@ impl Random {
 /// What a model knows when the scenario decides.
 #[derive(Debug)]
 pub struct Facts<'f, R> {
-    /// The latest report of each agent, if it is fresh, sorted by agent id.
+    /// The latest report of each agent, if it still counts, sorted by agent id.
     pub reports: Vec<&'f R>,
     /// The verdict before this decision; `None` before the first one.
     pub previous: Option<&'f str>,
@@ -93,7 +93,6 @@ pub fn compare<S: Scenario>(
             object_id: String::new(),
             latest: BTreeMap::new(),
             previous: None,
-            freshness_ms,
             model: &model,
             seed,
         };
@@ -125,7 +124,6 @@ struct History<'m, S: Scenario, M> {
     object_id: String,
     latest: BTreeMap<String, Latest<S::Report>>,
     previous: Option<&'static str>,
-    freshness_ms: i64,
     model: &'m M,
     seed: u64,
 }
@@ -175,15 +173,16 @@ where
     /// Compares the verdict with the model's.
     fn decided(&mut self) {
         let now_ms = self.driver.now_ms();
-        let is_fresh = |r: &&Latest<S::Report>| r.observed_at_ms + self.freshness_ms > now_ms;
-        let reports = self.latest.values().filter(is_fresh);
+        let state = self.driver.state(&self.object_id);
+        let votes = state.iter().flat_map(|state| &state.votes);
+        let reports = votes.filter_map(|vote| self.latest.get(&vote.agent_id));
         let mut expected = (self.model)(&Facts {
             reports: reports.map(|latest| &latest.report).collect(),
             previous: self.previous,
             now_ms,
         });
-        let state = self.driver.state(&self.object_id);
-        if is_normal::<S>(expected) && state.as_ref().is_some_and(misses_agents) {
+        let reason = state.as_ref().and_then(|state| state.reason);
+        if is_normal::<S>(expected) && reason == Some(VerdictReason::AgentsSilent) {
             expected = UNDETERMINED;
         }
         let verdict = state.map(|state| state.verdict);
@@ -200,10 +199,4 @@ where
 fn is_normal<S: Scenario>(name: &str) -> bool {
     let mut all = S::Verdict::all().iter();
     all.any(|verdict| verdict.name() == name && verdict.severity() == Severity::Normal)
-}
-
-/// Have agents fallen silent while they reported the trouble of the open incident?
-fn misses_agents(state: &ObjectState) -> bool {
-    let why = state.why.as_deref().unwrap_or_default();
-    why.contains(SILENT_AGENTS)
 }

@@ -132,7 +132,7 @@ impl<S: Scenario> TestDriver<S> {
     /// Panics if the scenario's schema is invalid.
     #[must_use]
     pub fn new(scenario: S, now_ms: i64) -> Self {
-        Self::with_weights(scenario, BTreeMap::new(), now_ms)
+        Self::with_shared(scenario, voting::scenario::SharedFlags::default(), now_ms)
     }
 
     /// Creates the scenario as the service does with these flags, such as `--quorum=3`, and a driver for it. Unlike
@@ -144,10 +144,10 @@ impl<S: Scenario> TestDriver<S> {
     #[track_caller]
     pub fn with_flags(flags: &[&str], now_ms: i64) -> Self {
         let (rules, shared) = rules::parse::<S>(flags);
-        Self::with_weights(S::new(rules), shared.weights(), now_ms)
+        Self::with_shared(S::new(rules), shared, now_ms)
     }
 
-    fn with_weights(scenario: S, weights: BTreeMap<String, u32>, now_ms: i64) -> Self {
+    fn with_shared(scenario: S, flags: voting::scenario::SharedFlags, now_ms: i64) -> Self {
         let registry = Registry::offline();
         let schema = |id, text| registry.remember(id, text).expect("a record schema");
         schema(REPORT, S::report_schema());
@@ -167,7 +167,7 @@ impl<S: Scenario> TestDriver<S> {
         let scenario = Arc::new(scenario);
         let create = move || {
             ScenarioProcessor::new(Arc::clone(&scenario), Arc::clone(&codecs), MAX_SKEW_MS)
-                .with_weights(weights.clone())
+                .with_flags(&flags)
         };
         Self::with_registry(registry, create, now_ms, describe)
     }

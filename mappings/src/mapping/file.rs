@@ -32,8 +32,12 @@ struct MappingFile {
     check: Selectors,
     time: Option<Selectors>,
     began: Selectors,
-    last_seen: Selectors,
-    ended: Selectors,
+    withdraw_if: Selectors,
+    /// Stored mappings can have these two keys, which have no effect.
+    #[serde(rename = "last_seen")]
+    _last_seen: Selectors,
+    #[serde(rename = "ended")]
+    _ended: Selectors,
     valid_for: Selectors,
     valid_from: Selectors,
     sends_changes: bool,
@@ -108,8 +112,7 @@ impl MappingFile {
         let keys = [
             &self.check,
             &self.began,
-            &self.last_seen,
-            &self.ended,
+            &self.withdraw_if,
             &self.valid_for,
             &self.valid_from,
             &self.alarm_until,
@@ -180,8 +183,6 @@ impl MappingFile {
             Err("verdict and the table [verdicts] need each other")
         } else if rivals_expires && !self.expires.is_empty() {
             Err("expires replaces verdict, alarm_until and valid_for: remove them")
-        } else if self.last_seen.is_empty() != self.ended.is_empty() {
-            Err("last_seen and ended need each other")
         } else if self.repeat_interval_ms > 0
             && !(self.expires.is_empty() && self.valid_for.is_empty())
         {
@@ -198,8 +199,7 @@ impl MappingFile {
             return Ok(Kind::Alerts(AlertRule {
                 time: self.time.take(),
                 began: take(&mut self.began),
-                last_seen: take(&mut self.last_seen),
-                ended: take(&mut self.ended),
+                withdraw_if: take(&mut self.withdraw_if),
                 valid_for: take(&mut self.valid_for),
                 valid_from: take(&mut self.valid_from),
                 expires: take(&mut self.expires),
@@ -220,7 +220,7 @@ impl MappingFile {
             &self.expires,
             &self.alarm_until,
             &self.began,
-            &self.last_seen,
+            &self.withdraw_if,
         ];
         if !(1..=MAX_EVENTS).contains(&rule.threshold) {
             Err(format!("threshold must be from 1 to {MAX_EVENTS}"))

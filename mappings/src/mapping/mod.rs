@@ -154,8 +154,8 @@ pub(super) enum Kind {
 pub(super) struct AlertRule {
     pub(super) time: Option<Selectors>,
     pub(super) began: Selectors,
-    pub(super) last_seen: Selectors,
-    pub(super) ended: Selectors,
+    /// True for the end of an alert that is no recovery.
+    pub(super) withdraw_if: Selectors,
     pub(super) valid_for: Selectors,
     pub(super) valid_from: Selectors,
     pub(super) expires: Selectors,

@@ -12,10 +12,6 @@ use super::{
 };
 use crate::mapping::{AlertRule, terms::RankedVerdict};
 
-/// A recovery ends an alert within this time after its last failed probe, in ms. Probes and rules run about once a minute. In
-/// contrast, the alert of a dead Prometheus ends after at least four minutes.
-const MAX_RECOVERY_MS: i64 = 210_000;
-
 pub(super) fn read(reading: &mut Reading<'_>, rule: &AlertRule) -> Result<Vote, NoVote> {
     let verdict = reading.verdict()?;
     let slot = slot(reading, rule)?;
@@ -27,8 +23,8 @@ pub(super) fn read(reading: &mut Reading<'_>, rule: &AlertRule) -> Result<Vote, 
         Some(ends_ms) => follow_repeats(reading, &slot, verdict, began_ms, ends_ms)?,
         None => (verdict, valid_until_ms(reading, rule, &slot, observed_ms)?),
     };
-    if !verdict.is_trouble() && has_ended_unseen(reading, rule)? {
-        return Err(NoVote::Harmless);
+    if !verdict.is_trouble() && rule.withdraw_if.holds(reading.item)? {
+        return withdrawal(reading, slot, observed_ms.unwrap_or(arrived_ms));
     }
     let valid_until_ms = valid_until_ms.filter(|_| verdict.is_trouble());
     // Of an alarm with a `time`, the service itself knows how late it is.
@@ -43,20 +39,39 @@ pub(super) fn read(reading: &mut Reading<'_>, rule: &AlertRule) -> Result<Vote, 
         verdict,
         observed_ms: observed_ms.unwrap_or(arrived_ms),
         has_time: observed_ms.is_some(),
-        began_ms: began_ms.filter(|_| verdict.is_trouble()),
+        began_ms: beginning_ms(rule, verdict, began_ms, arrived_ms),
         valid_until_ms: valid_until_ms.or(until_next_change_ms),
         event: None,
         more_fields: reading.more_fields(),
     })
 }
 
-/// Has the alert ended only because its monitor has lost sight of the object? That is no recovery.
-fn has_ended_unseen(reading: &Reading<'_>, rule: &AlertRule) -> Result<bool, String> {
-    let Some(seen_ms) = rule.last_seen.time_if_set(reading.item)? else {
-        return Ok(false);
-    };
-    let ended_ms = rule.ended.time_if_set(reading.item)?;
-    Ok(ended_ms.is_some_and(|ended_ms| ended_ms - seen_ms > MAX_RECOVERY_MS))
+/// A normal report with a beginning is only the end of that alert. A tool that repeats nothing but alerts sends no other normal ones.
+fn beginning_ms(
+    rule: &AlertRule,
+    verdict: RankedVerdict,
+    began_ms: Option<i64>,
+    arrived_ms: i64,
+) -> Option<i64> {
+    if verdict.is_trouble() {
+        return began_ms;
+    }
+    let sends_only_alerts = !rule.expires.is_empty() || rule.repeat_interval_ms.is_some();
+    sends_only_alerts.then(|| began_ms.unwrap_or(arrived_ms))
+}
+
+/// A problem report that expires at once. It leaves its agent silent about this check.
+fn withdrawal(reading: &mut Reading<'_>, slot: Slot, at_ms: i64) -> Result<Vote, NoVote> {
+    Ok(Vote {
+        slot,
+        verdict: reading.terms.verdict("alarm").ok_or(NoVote::Harmless)?,
+        observed_ms: at_ms,
+        has_time: true,
+        began_ms: None,
+        valid_until_ms: Some(at_ms),
+        event: None,
+        more_fields: reading.more_fields(),
+    })
 }
 
 fn slot(reading: &Reading<'_>, rule: &AlertRule) -> Result<Slot, NoVote> {

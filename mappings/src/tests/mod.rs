@@ -251,7 +251,7 @@ fn a_prometheus_with_a_slow_clock_votes_from_its_first_repeat_on() {
     assert_eq!(send(60, "12:00:00"), expected);
     assert_eq!(
         send(90, "11:56:30")[0],
-        "a paris UP [Failed #] until changed Failed"
+        "a paris UP [Failed #] from -600 until changed Failed"
     );
 }
 
@@ -275,7 +275,7 @@ fn some_alerts_are_no_votes() {
         (json!({"labels": {"alertname": "TestAlert"}}), &webhook),
         (json!({"labels": {"alertname": "DatasourceNoData"}}), &webhook),
         (json!({"annotations": {"grafana_state_reason": "Error"}}), &webhook),
-        (json!({"status": "resolved", "annotations": {"grafana_state_reason": "Paused"}}), &webhook),
+        (json!({"status": "resolved", "annotations": {"grafana_state_reason": "Paused"}}), &[]),
         (json!({"status": "resolved", "annotations": {"grafana_state_reason": "NoData"}}), &[]),
     ];
     for (changes, skipped_by) in cases {
@@ -309,7 +309,7 @@ fn alertmanager_and_grafana() {
     let expected = [
         "a eu/k8s DOWN [Failed 1f] from -600 until 57600 Failed",
         "a paris DOWN [Failed 2e] from -600 until 57600 Failed: HTTP 502",
-        "a paris UP [Failed 3d] until changed Failed",
+        "a paris UP [Failed 3d] from -600 until changed Failed",
         "b paris DOWN [Failed #] from -600 until 57600 Failed",
         "4: \"eu/k8s\" has truncated its list, so 7 alerts do not vote: set its maximum number of alerts to 0",
     ];

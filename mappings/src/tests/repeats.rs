@@ -85,17 +85,18 @@ fn the_url_says_which_interval_to_assume() {
 }
 
 #[test]
-fn an_alert_that_ends_long_after_its_last_probe_is_no_recovery() {
-    for (case, age_s, expected) in [
-        ("a recovery", 30, "UP"),
-        ("a recovery, with a probe each minute", 180, "UP"),
-        ("a dead Prometheus", 240, "skipped"),
-        ("a dead exporter, or a removed target", 600, "skipped"),
+fn an_end_with_a_reason_only_withdraws_the_vote() {
+    for (annotations, expected) in [
+        (json!({}), "UP"),
+        (json!({"grafana_state_reason": "MissingSeries"}), "until 0"),
+        (
+            json!({"grafana_state_reason": "NoData, KeepLast"}),
+            "until 0",
+        ),
     ] {
-        let resolved = alert(&json!({
-            "status": "resolved", "endsAt": "2026-01-31T12:00:00Z",
-            "annotations": {"last_probe": (NOW_MS / 1_000 - age_s).to_string()},
-        }));
+        let resolved = alert(
+            &json!({"status": "resolved", "endsAt": "2026-01-31T12:00:00Z", "annotations": annotations}),
+        );
         let firing = alert(&json!({}));
         for (tool, bodies) in [
             (
@@ -107,7 +108,7 @@ fn an_alert_that_ends_long_after_its_last_probe_is_no_recovery() {
             let all = site_down();
             let [_, found] =
                 bodies.map(|body| told(&all, all.get(tool).unwrap(), json!({}), &body).concat());
-            assert!(found.contains(expected), "{case}, {tool}: {found}");
+            assert!(found.contains(expected), "{annotations}, {tool}: {found}");
         }
     }
 }

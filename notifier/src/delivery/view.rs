@@ -3,7 +3,7 @@
 use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 
 use common::schema::{
-    Basis, Evidence, ObjectState, PER_SECOND, Severity,
+    Basis, Evidence, ObjectState, PER_SECOND, Severity, VerdictReason,
     number::{label, readable},
     urls::{has_query, hide_queries},
     with_unit,
@@ -117,13 +117,15 @@ struct ObjectData {
     /// For a webhook: the label `severity`, and the labels of the routes.
     labels: BTreeMap<String, String>,
     verdict: String,
-    /// The verdict, or why it is not known whether the problem goes on: `AGENTS SILENT`, `AGENTS DISAGREE` or `ALARM EXPIRED`.
+    /// The verdict, or why it is not known whether the problem goes on: `AGENTS SILENT`, `AGENTS DISAGREE`, `ALARM EXPIRED` or `DISMISSED`.
     title: String,
     colour: &'static str,
     /// Is the incident over?
     is_over: bool,
     /// Does the alarm stay until an operator releases it?
     is_held: bool,
+    /// Is the object normal only because its monitors have ended their alerts?
+    has_only_ended_alerts: bool,
     /// For a pager: must the alert only be acknowledged?
     is_acknowledgement: bool,
     /// The verdict that the recipient was told last.
@@ -439,6 +441,7 @@ impl ObjectData {
             colour: colour(&state.verdict, item.level(), state.severity),
             is_over,
             is_held: state.is_held() && !is_over,
+            has_only_ended_alerts: is_over && state.reason == Some(VerdictReason::AlertsEnded),
             is_acknowledgement: item.is_acknowledgement,
             known: item.known.as_deref().map(words),
             when: match (is_over, &before) {
@@ -554,6 +557,7 @@ fn reason(item: &NoticeItem) -> &'static str {
             "the agents have stopped repeating their alerts, and none has reported a recovery"
         }
         _ if item.paused_ms.is_some() => "the alarm has paused, and may come back",
+        _ if item.is_dismissed() => "an operator has dismissed the alarm",
         Basis::Override => "an operator has set it",
         Basis::Tie | Basis::NoQuorum if item.level() == Level::Normal => {
             "the alarm has not come back"

@@ -117,11 +117,11 @@ impl TrackedIncident {
 
     /// Does `state` begin another incident? The caller then needs [`Self::new`] instead of [`Self::update`].
     pub(crate) fn is_replaced_by(&self, state: &ObjectState, timing: &Timing, now_ms: i64) -> bool {
-        // Compaction can have removed the states between two incidents.
+        // Compaction can have removed the states between two incidents, and another problem ends a dismissed one without a state.
         let incident = state.incident.as_ref();
         let has_missed_end = incident.is_some_and(|incident| incident.began_ms > self.changed_ms)
             && self.state.incident.as_ref().map(|own| &own.id) != incident.map(|new| &new.id)
-            && self.ended_ms().is_none();
+            && (self.ended_ms().is_none() || self.state.is_released());
         Level::of(state) == Level::Alarm
             && (has_missed_end || !self.is_open(timing, verdict_since_ms(state, now_ms)))
     }
@@ -248,7 +248,7 @@ impl TrackedIncident {
     /// When the incident is over for the recipients, unless the alarm comes back; `None` if [`Self::ended_ms`] is.
     pub(crate) fn over_ms(&self, timing: &Timing) -> Option<i64> {
         let incident = self.state.incident.as_ref()?;
-        // Only a release publishes an incident that is over. Its alarm cannot come back, so there is nothing to wait for.
+        // Only a dismissal publishes an incident that is over. Its alarm cannot come back, so there is nothing to wait for.
         if incident.phase == Phase::Over {
             return self.ended_ms();
         }
@@ -318,6 +318,7 @@ pub(super) fn normal_state(
         why: None,
         unit: None,
         kept_until_ms: None,
+        reason: None,
         fields: None,
         incident: None,
     }
@@ -329,13 +330,14 @@ pub(crate) fn count_votes(state: &ObjectState) -> (usize, usize) {
     (agree.count(), state.votes.len())
 }
 
-/// Does the incident end with this state, although time has only left too few votes for a verdict?
+/// Does the incident end with this state, although expired or withdrawn alerts have only left too few votes for a verdict?
 fn ends_by_expiry(state: &ObjectState) -> bool {
     let ended_ms = state
         .incident
         .as_ref()
         .and_then(|incident| incident.ended_ms);
-    (state.basis, state.cause, ended_ms) == (Basis::NoQuorum, Cause::Expiry, Some(state.since_ms))
+    (state.basis, ended_ms) == (Basis::NoQuorum, Some(state.since_ms))
+        && state.cause != Cause::Override
 }
 
 /// When the object got its verdict. A stored state can have only the time of its last change.

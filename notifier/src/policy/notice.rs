@@ -531,9 +531,15 @@ impl NoticeItem {
         Level::of(&self.state)
     }
 
+    /// Is the incident over because an operator has said so, and not because the agents have?
+    pub(crate) fn is_dismissed(&self) -> bool {
+        self.state.is_released() && self.level() == Level::Normal && self.state.verdict != OVER
+    }
+
     /// The verdict in words, or why it is not known whether the problem goes on.
     pub(crate) fn title(&self) -> String {
         match (&self.lost_alarm, self.state.basis) {
+            (None, _) if self.is_dismissed() => "DISMISSED".to_owned(),
             (None, _) if self.has_expired => "ALARM EXPIRED".to_owned(),
             (None, _) => self.state.verdict.replace('_', " "),
             (Some(_), Basis::Tie) => "AGENTS DISAGREE".to_owned(),

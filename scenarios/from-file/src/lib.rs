@@ -201,6 +201,7 @@ impl Scenario for FromFile {
             question: _,
             warnings: _,
             votes: _,
+            has_freshness,
             shape,
             thresholds,
             addresses,
@@ -224,6 +225,9 @@ impl Scenario for FromFile {
         // Commits store the hash of this text, so it must stay the same for a file without `hold`.
         if !held.is_empty() {
             meaning = format!("{meaning} held {held:?}");
+        }
+        if *has_freshness && rules.votes().freshness == KOfN::default().freshness {
+            meaning += " limited";
         }
         Some(meaning)
     }
@@ -290,6 +294,10 @@ impl Scenario for FromFile {
 
     fn freshness_ms(&self) -> i64 {
         self.votes.freshness_ms()
+    }
+
+    fn is_freshness_a_limit(&self) -> bool {
+        self.file.has_freshness || self.votes.freshness != KOfN::default().freshness
     }
 
     fn decide_case(&self, case: &Case<'_, Self>) -> Decision<Level> {

@@ -31,7 +31,6 @@ engine::verdicts! {
 
 /// The settings of the scenario. Give each of your own a flag and a variable: `#[arg(long, env = "NAME")]`.
 #[derive(Debug, Clone, clap::Args)]
-#[command(mut_arg("freshness", |flag| flag.default_value("60s")))]
 pub struct Rules {
     /// The flags --freshness, --quorum, --weight and --votes-for.
     #[command(flatten)]

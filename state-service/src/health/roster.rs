@@ -1,7 +1,7 @@
 //! The agents whose reports have counted lately, and which of them have fallen silent. This code is pure, and times are in
 //! ms since 1970.
 //!
-//! An agent is *steady* once it has repeated its normal votes at a steady pace. Only a steady or an expected agent can be
+//! An agent is *steady* once it has renewed a normal status at a steady pace. Only a steady or an expected agent can be
 //! silent. It stays so until it is heard again, so that no restart of the service ends an outage.
 
 use std::{
@@ -26,7 +26,7 @@ const MAX_STORED: usize = 200;
 pub(super) struct RosterEntry {
     /// When a report last counted.
     pub(super) counted_ms: Option<i64>,
-    /// The longest usual pause between its reports, if the agent is steady.
+    /// The interval of its latest steady status, if the agent is steady.
     pub(super) pace_ms: Option<i64>,
     /// When the agent was last found to have fallen silent.
     pub(super) silent_at_ms: Option<i64>,

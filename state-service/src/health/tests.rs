@@ -150,7 +150,7 @@ fn only_repeats_of_a_normal_vote_make_an_agent_steady() {
     }
     assert_eq!(
         activity.regular_agents(START_MS),
-        [("steady".to_owned(), 10_000)].into()
+        [("steady".to_owned(), 20_000)].into()
     );
 }
 

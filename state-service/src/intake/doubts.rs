@@ -12,6 +12,8 @@ pub(crate) struct TimeRules {
     /// How far the clock of an agent may be ahead.
     pub(crate) max_skew_ms: i64,
     pub(crate) freshness_ms: i64,
+    /// Otherwise, the status of a steady agent can count although it is older than the freshness.
+    pub(crate) is_freshness_a_limit: bool,
     /// The longest time for which a report counts.
     pub(crate) max_validity_ms: i64,
 }
@@ -27,7 +29,9 @@ impl TimeRules {
             ));
         }
         match report.check.valid_until_ms {
-            None => too_old(age_ms, self.freshness_ms),
+            None => self.too_old(age_ms),
+            // Such a report only withdraws its check.
+            Some(until_ms) if until_ms == report.observed_at_ms => None,
             Some(CheckFields::UNTIL_NEXT_CHANGE_MS..) => None,
             Some(until_ms) => {
                 let validity_ms = until_ms.saturating_sub(report.observed_at_ms);
@@ -35,18 +39,23 @@ impl TimeRules {
             }
         }
     }
-}
 
-/// Says that a report of this age does not count; `None` if it does.
-fn too_old(age_ms: i64, freshness_ms: i64) -> Option<String> {
-    (age_ms >= freshness_ms).then(|| {
-        format!(
-            "the report does not count: it was observed {} ago, and votes count for {} (--freshness). Check the agent's \
-             clock and time zone, or leave the time out",
-            shown(age_ms),
-            shown(freshness_ms)
-        )
-    })
+    /// Says that a report of this age does not count; `None` if it does.
+    fn too_old(&self, age_ms: i64) -> Option<String> {
+        let unless = if self.is_freshness_a_limit {
+            ""
+        } else {
+            ", unless its agent is steady"
+        };
+        (age_ms >= self.freshness_ms).then(|| {
+            format!(
+                "the report does not count{unless}: it was observed {} ago, and votes count for {} (--freshness). Check the \
+                 agent's clock and time zone, or leave the time out",
+                shown(age_ms),
+                shown(self.freshness_ms)
+            )
+        })
+    }
 }
 
 /// Says that a report of this age and validity does not count for as long as it says; `None` if it does.

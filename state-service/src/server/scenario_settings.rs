@@ -104,6 +104,8 @@ impl ApiSettings {
         let time_rules = TimeRules {
             max_skew_ms: as_ms(config.max_skew),
             freshness_ms: scenario.freshness_ms(),
+            is_freshness_a_limit: scenario.is_freshness_a_limit()
+                || config.rules.shared.has_freshness(),
             max_validity_ms: as_ms(config.rules.max_validity),
         };
         // An object must remember a signed report until the time at which it is dated.

@@ -62,8 +62,6 @@ test("the explanation says the count once, in the scenario's words if it has som
   assert.equal(explanation({ ...state, why, basis: "OVERRIDE" }), `An operator decides, not the votes: ${why}.`);
 });
 
-test("a held alarm is recognised by the first clause of its reason", () => {
-  const held = "COMPROMISED is held until an operator releases it";
-  const reasons = [held, `${held}; 2 votes for COMPROMISED, 2 needed`, `not counted: a; ${held}`, "released by ann", null];
-  assert.deepEqual(reasons.map((why) => isHeld({ why })), [true, true, false, false, false]);
+test("a held alarm is recognised by its reason", () => {
+  assert.deepEqual(["HELD", "DISMISSED", null].map((reason) => isHeld({ reason })), [true, false, false]);
 });

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{clock::LogClock, published::OutputMark, replay::ReplayEnd, rules_id::RulesId};
 use crate::store::{
-    Store, StoreError, digest,
+    OBJECT_LAYOUT, Store, StoreError, digest,
     keys::{CLOCK, PROCESSOR},
 };
 
@@ -71,7 +71,7 @@ pub struct ClockRow {
     pub replay: Option<ReplayEnd>,
     /// Up to where the output topic is known to match the store.
     pub outputs: OutputMark,
-    /// Did the stored row lack fields that this release writes?
+    /// Has another release written the stored row?
     #[serde(skip)]
     pub is_of_earlier_release: bool,
 }
@@ -107,11 +107,17 @@ impl ClockRow {
         }
     }
 
-    /// Appends the row to `out`.
+    /// Appends the row to `out`. Its last byte identifies the release, because another one may decide by other rules.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(LAYOUT);
         postcard::to_extend(
-            &(self, Unused::new(), self.rules_meaning, self.clock.copies),
+            &(
+                self,
+                Unused::new(),
+                self.rules_meaning,
+                self.clock.copies,
+                OBJECT_LAYOUT,
+            ),
             out,
         )
         .unwrap_or_else(|error| unreachable!("a row serialises: {error}"));

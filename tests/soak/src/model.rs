@@ -374,6 +374,7 @@ impl Object {
             why: None,
             unit: None,
             kept_until_ms: None,
+            reason: None,
             fields: None,
             incident: None,
         };
@@ -549,6 +550,7 @@ pub fn without_evidence(state: &ObjectState) -> ObjectState {
         evidence: None,
         verdict_since_ms: None,
         why: None,
+        reason: None,
         unit: None,
         incident: None,
         ..state.clone()

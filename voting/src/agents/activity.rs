@@ -12,7 +12,8 @@ use streams::{
     task::{fates::Fates, processor::Rejected},
 };
 
-use super::{missed::MissedTrouble, pace::Pace};
+use super::missed::MissedTrouble;
+use crate::votes::Pace;
 
 /// Size of [`AgentActivity::noted`]. Agents that share a slot only cost more time.
 const SLOTS: usize = 1 << 14;
@@ -40,7 +41,8 @@ pub struct AgentActivity {
     agents: Mutex<RecentNames<Activity>>,
     /// By the wall clock, which all partitions share.
     fates: Mutex<RecentNames<Fates>>,
-    paces: Mutex<RecentNames<Pace>>,
+    /// The interval of each agent's latest steady status, in ms.
+    paces: Mutex<RecentNames<i64>>,
     missed: Mutex<MissedTrouble>,
 }
 
@@ -60,7 +62,7 @@ impl AgentActivity {
         }
     }
 
-    /// Notes a report. If it renews a normal vote, `renewal_ms` returns the time since that vote.
+    /// Notes a report that has got this `pace`.
     #[inline(always)]
     pub(crate) fn heard(
         &self,
@@ -68,7 +70,7 @@ impl AgentActivity {
         observed_at_ms: i64,
         is_fresh: bool,
         now_ms: i64,
-        renewal_ms: impl FnOnce() -> Option<i64>,
+        pace: Pace,
     ) {
         let hash = hash(agent_id.as_bytes());
         let slot = &self.noted[hash.bucket(SLOTS) % SLOTS];
@@ -76,18 +78,18 @@ impl AgentActivity {
         if slot.load(Ordering::Relaxed) != tag {
             slot.store(tag, Ordering::Relaxed);
             self.note(agent_id, observed_at_ms, is_fresh, now_ms);
-            if is_fresh && let Some(interval_ms) = renewal_ms() {
-                self.note_renewal(agent_id, interval_ms, now_ms);
+            if is_fresh && let Some(interval_ms) = pace.probing_interval_ms() {
+                self.note_interval(agent_id, interval_ms, now_ms);
             }
         }
     }
 
     #[inline(never)]
-    fn note_renewal(&self, agent_id: &str, interval_ms: i64, now_ms: i64) {
+    fn note_interval(&self, agent_id: &str, interval_ms: i64, now_ms: i64) {
         if !is_replayed(now_ms)
             && let Some(pace) = self.paces.lock().entry(agent_id, now_ms)
         {
-            pace.renewed(interval_ms, now_ms);
+            *pace = interval_ms;
         }
     }
 
@@ -151,12 +153,12 @@ impl AgentActivity {
         self.fates.lock()
     }
 
-    /// The agents that repeat their normal votes at a steady pace, each with its longest usual pause in ms.
+    /// The agents that renew a status at a steady pace even while all is well, each with its interval in ms.
     pub fn regular_agents(&self, now_ms: i64) -> BTreeMap<String, i64> {
         self.paces
             .lock()
             .iter(now_ms)
-            .filter_map(|(agent_id, pace)| Some((agent_id.to_owned(), pace.pause_ms?)))
+            .map(|(agent_id, interval_ms)| (agent_id.to_owned(), *interval_ms))
             .collect()
     }
 
@@ -177,9 +179,8 @@ fn only_present_reports_are_losses_or_make_an_agent_steady() {
     for (start_ms, is_present) in [(1_000_000_000_000, false), (i64::MAX / 2, true)] {
         let activity = AgentActivity::new(BTreeSet::new());
         activity.lost("lost", "bad", start_ms);
-        for now_ms in (start_ms..).step_by(10_000).take(8) {
-            activity.heard("steady", now_ms, true, now_ms, || Some(10_000));
-        }
+        let steady = serde_json::from_str("15").unwrap();
+        activity.heard("steady", start_ms, true, start_ms, steady);
         let has_loss = activity
             .fates()
             .iter(0)

@@ -14,7 +14,6 @@ pub mod changes;
 pub mod late;
 pub mod missed;
 pub mod mutes;
-mod pace;
 pub mod signatures;
 
 /// First byte of a [`PartitionRow`].

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use common::{
     avro::Schema,
     kafka::record::TopicRecord,
-    schema::{INCIDENT_EVENT, Incident, IncidentEvent, ObjectState, STATE},
+    schema::{INCIDENT_EVENT, IncidentEvent, ObjectState, STATE},
 };
 use itertools::Itertools as _;
 use serde::{Serialize, de::DeserializeOwned};
@@ -27,39 +27,13 @@ pub trait Publication: Clone + PartialEq + Serialize + DeserializeOwned {
     fn identity(&self) -> (i64, i64);
     /// A short description, for a line about a difference.
     fn describe(&self) -> String;
-    /// The record as release 0.9 published it, whose rates were whole numbers.
-    #[must_use]
-    fn with_whole_rates(self) -> Self;
-    /// Its incident, if it has one.
-    fn incident_mut(&mut self) -> Option<&mut Incident>;
 }
 
 /// Is a published value what the replay expects?
 fn is_expected<T: Publication>(published: &Decoded<T>, expected: &Option<T>) -> bool {
-    match (published, expected) {
-        (Ok(published), _) if published == expected => true,
-        (Ok(Some(published)), Some(expected)) => {
-            is_from_upgrade(published.clone(), expected.clone())
-        }
-        _ => false,
-    }
-}
-
-/// Do the records differ only in what release 0.9 did not record, or recorded in another way?
-fn is_from_upgrade<T: Publication>(mut published: T, mut expected: T) -> bool {
-    if let Some(old) = published.incident_mut().filter(|one| one.details.is_none())
-        && let Some(replayed) = expected.incident_mut()
-    {
-        replayed.details = None;
-        replayed.taken.clone_from(&old.taken);
-    }
-    published == expected || published == expected.with_whole_rates()
-}
-
-fn round_peak(incident: &mut Incident) {
-    if let Some(peak) = &mut incident.peak {
-        peak.exact_rate = None;
-    }
+    published
+        .as_ref()
+        .is_ok_and(|published| published == expected)
 }
 
 impl Publication for ObjectState {
@@ -73,18 +47,6 @@ impl Publication for ObjectState {
     fn describe(&self) -> String {
         format!("the state {} with version {}", self.verdict, self.version)
     }
-
-    fn with_whole_rates(mut self) -> Self {
-        self.incident.iter_mut().for_each(round_peak);
-        if let Some(evidence) = &mut self.evidence {
-            evidence.exact_peak_rate = None;
-        }
-        self
-    }
-
-    fn incident_mut(&mut self) -> Option<&mut Incident> {
-        self.incident.as_mut()
-    }
 }
 
 impl Publication for IncidentEvent {
@@ -97,15 +59,6 @@ impl Publication for IncidentEvent {
 
     fn describe(&self) -> String {
         format!("the event {:?} of {}", self.event, self.object_id)
-    }
-
-    fn with_whole_rates(mut self) -> Self {
-        round_peak(&mut self.incident);
-        self
-    }
-
-    fn incident_mut(&mut self) -> Option<&mut Incident> {
-        Some(&mut self.incident)
     }
 }
 

@@ -16,10 +16,9 @@ use crate::{
     scenario::Scenario,
     update::{Effects, ObjectUpdate, ScenarioProcessor},
     votes::{
-        StoredValue,
-        checks::{
-            Check, Event, Events, MAX_CHECKS, SUSPICIOUS_AGE_MS, Validity, Window, finding_id,
-        },
+        Pace, StoredValue,
+        checks::{Check, Event, Events, MAX_CHECKS, Window, finding_id},
+        validity::SUSPICIOUS_AGE_MS,
     },
 };
 
@@ -50,7 +49,12 @@ impl<S: Scenario> ScenarioProcessor<S> {
         if fields.check_id.is_none() {
             fields.check_id = self.scenario.finding(report.decoded).map(finding_id);
         }
-        let is_check = !fields.is_empty() || object.has_checks_of(agent_id.as_bytes());
+        let had_checks = object
+            .checks
+            .as_ref()
+            .is_some_and(|all| all.expired.has_agent(agent_id));
+        let is_check =
+            !fields.is_empty() || had_checks || object.has_checks_of(agent_id.as_bytes());
         Ok(is_check.then_some(fields))
     }
 
@@ -65,7 +69,14 @@ impl<S: Scenario> ScenarioProcessor<S> {
     ) -> Result<(), Rejected> {
         let agent_id = report.opinion.agent_id;
         let now_ms = update.now_ms;
-        let check = self.check_of(report, fields, update);
+        let mut check = self.check_of(report, fields, update);
+        if let Some(object) = entry.get() {
+            if object.was_dismissed_since(check.observed_at_ms) && update.discards_check(&check) {
+                update.outputs.counts.outdated_reports += 1;
+                return Ok(());
+            }
+            check.pace = update.pace_of_check(object, agent_id, &check);
+        }
         let events = check.events.as_ref();
         if events.is_some_and(|events| events.last_end_ms() <= now_ms) {
             self.count_late(update, entry.get(), report.opinion);
@@ -120,17 +131,17 @@ impl<S: Scenario> ScenarioProcessor<S> {
             is_trouble,
             weight: opinion.weight,
             began_at_ms: fields.began_at_ms.filter(|_| events.is_none()),
-            validity: Validity::of(
+            validity: self.lifetimes.validity(
                 fields.valid_until_ms,
                 is_trouble,
                 opinion.observed_at_ms,
                 now_ms,
                 has_waited,
-                self.max_validity_ms,
             ),
             recurrence: None,
             report: report.record.value.to_vec(),
             events,
+            pace: Pace::NONE,
         }
     }
 
@@ -153,7 +164,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 .map(|kind| hide_queries(kind).into_owned()),
             observed_at_ms: at_ms,
             sequence: report.opinion.sequence,
-            valid_until_ms: until_ms.min(at_ms.saturating_add(self.max_validity_ms)),
+            valid_until_ms: until_ms.min(at_ms.saturating_add(self.lifetimes.max_validity_ms)),
         };
         let summary = fields
             .event_summary
@@ -172,11 +183,10 @@ impl<S: Scenario> ScenarioProcessor<S> {
         check: Check,
         update: &ObjectUpdate<'_, S>,
     ) -> Result<Check, CheckRefusal> {
-        let freshness_ms = self.scenario.freshness_ms();
         object.admit_check(
             agent_id,
             check,
-            freshness_ms,
+            &self.lifetimes,
             update.now_ms,
             self.latest_stored_ms(update),
         )
@@ -200,14 +210,23 @@ impl<S: Scenario> ScenarioProcessor<S> {
         if check.window().is_some() && !is_excluded {
             object.plan_update();
         }
-        let applied = object.apply_check(self.judge(), agent_id, check, is_excluded, now_ms);
+        let pace = check.pace;
+        object.discard_reports_before_mute(agent_id);
+        let applied = object.apply_check(
+            self.judge(),
+            &self.lifetimes,
+            agent_id,
+            check,
+            is_excluded,
+            now_ms,
+        );
         if let Some(check_id) = &awaited_id {
             object.note_awaited(opinion, check_id, report.record.value);
         }
-        // A check makes no agent steady: Prometheus repeats a resolved alert for 15 minutes, and then falls silent.
-        self.note_heard(report, applied.is_trouble.is_some(), now_ms, || None);
+        self.note_heard(report, applied.is_trouble.is_some(), now_ms, pace);
         let mut found = Effects::expiry_at(applied.expires_at_ms);
         found.is_excluded_report = update.suspend_if_muted(object, agent_id);
+        found.is_new_problem = applied.is_new_problem;
         found.has_trouble_ended = applied.has_trouble_ended || applied.resolves_alert;
         found.add(self.note_check(update, object, &applied, is_excluded, report));
         if applied.expires_at_ms.is_none() || object.is_overfull() {
@@ -251,9 +270,15 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             return Effects::default();
         }
         let mutes = &self.suppressions.mutes;
-        let followed = object.follow_events(&self.processor.scenario, mutes, self.now_ms);
+        let followed = object.follow_events(
+            &self.processor.scenario,
+            mutes,
+            &self.processor.lifetimes,
+            self.now_ms,
+        );
         Effects {
             has_new_events: followed.is_update,
+            is_new_problem: followed.has_trouble_begun,
             has_trouble_ended: followed.has_trouble_ended,
             next_ms: followed.next_ms,
             ..Effects::default()

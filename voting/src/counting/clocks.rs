@@ -33,7 +33,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
     ) -> Result<i64, Failure> {
         let now_ms = context.now_ms;
         let dated_ms = opinion.observed_at_ms;
-        let can_remember = dated_ms.saturating_sub(now_ms) <= self.max_validity_ms;
+        let can_remember = dated_ms.saturating_sub(now_ms) <= self.lifetimes.max_validity_ms;
         if other_unit(dated_ms).is_some() || self.keys.is_some() && !can_remember {
             return Ok(dated_ms);
         }
@@ -45,11 +45,6 @@ impl<S: Scenario> ScenarioProcessor<S> {
         Ok(stored_ms.map_or(now_ms, |at_ms| {
             at_ms.saturating_add(1).clamp(now_ms, latest_ms)
         }))
-    }
-
-    /// No report counts for longer than this, in ms.
-    pub(crate) fn longest_lifetime_ms(&self) -> i64 {
-        self.max_validity_ms.max(self.scenario.freshness_ms())
     }
 }
 

@@ -7,11 +7,11 @@ use itertools::Itertools as _;
 
 use crate::{
     agents::mutes::Mutes,
-    object::{Object, seriousness},
-    scenario::{Case, Scenario, VoteOf},
+    object::Object,
+    scenario::Scenario,
     votes::{
-        AnyTally as _, Decision, StoredValue, StoredVote,
-        checks::{AgentChecks, Burst, Check, Checks, ChecksExpired, Events, Period, describe},
+        Lifetimes, StoredValue,
+        checks::{Burst, Check, Checks, ChecksExpired, Events, Period, describe},
     },
 };
 
@@ -26,21 +26,12 @@ const KEYS_BYTES: usize = 100;
 /// What [`Object::follow_events`] has done.
 #[derive(Debug, Default)]
 pub(crate) struct EventsFollowed {
+    pub(crate) has_trouble_begun: bool,
     pub(crate) has_trouble_ended: bool,
     /// Must the state be published, even if its verdict stays?
     pub(crate) is_update: bool,
     /// When the function must be called again.
     pub(crate) next_ms: Option<i64>,
-}
-
-/// What the vote of an agent means, if events need no vote.
-enum VoteRole {
-    /// Its events are part of a burst.
-    EnoughEvents,
-    /// It has only sent events, and they say nothing about what other agents see.
-    TooFewEvents,
-    /// It has this vote, apart from any events.
-    Ordinary(StoredValue),
 }
 
 /// The checks of all agents that have this id and window.
@@ -126,6 +117,7 @@ impl<S: Scenario> Object<S> {
         &mut self,
         scenario: &S,
         mutes: &Mutes,
+        lifetimes: &Lifetimes,
         now_ms: i64,
     ) -> EventsFollowed {
         if scenario.verdict_of_combined_events().is_some() {
@@ -135,7 +127,7 @@ impl<S: Scenario> Object<S> {
             .vote_of_combined_events()
             .and_then(|alarm| Some([self.normal_vote()?, StoredValue::of(alarm)]))
         {
-            Some(votes) => self.count_together(votes, mutes, scenario.freshness_ms(), now_ms),
+            Some(votes) => self.count_together(votes, mutes, lifetimes, now_ms),
             None => EventsFollowed::default(),
         };
         let is_alarm = self.is_alarm_by_votes();
@@ -163,68 +155,6 @@ impl<S: Scenario> Object<S> {
         self.event_alarm.is_some()
     }
 
-    /// Decides about an object that has had events, if they [need no vote](Scenario::verdict_of_combined_events). Enough events raise
-    /// the alarm. Otherwise, the other votes decide as usual, and without a quorum the object is normal: a log is silent while all is well.
-    #[cold]
-    pub(crate) fn decide_with_events(&self, case: &Case<'_, S>) -> Option<Decision<S::Verdict>> {
-        let scenario = case.judge;
-        let alarm = scenario.verdict_of_combined_events();
-        let alarm = alarm.filter(|_| self.has_had_events())?;
-        let mut tally = S::Tally::empty();
-        for vote in case.votes.iter().filter(|vote| vote.counted) {
-            match self.role_of(&vote, case.checks) {
-                VoteRole::EnoughEvents => return Some(Decision::Verdict(alarm)),
-                VoteRole::TooFewEvents => {}
-                VoteRole::Ordinary(value) => {
-                    if let Some(value) = value.read::<VoteOf<S>>() {
-                        tally.count(value, vote.weight);
-                    }
-                }
-            }
-        }
-        let ordinary = Case {
-            tally: &tally,
-            ..*case
-        };
-        Some(match scenario.decide_case(&ordinary) {
-            Decision::NoQuorum if !self.has_unresolved_vote(case) => Decision::normal(),
-            decision => decision,
-        })
-    }
-
-    fn role_of(&self, vote: &StoredVote<'_>, checks: Option<&Checks>) -> VoteRole {
-        let agent = checks.and_then(|checks| checks.of(vote.agent));
-        let all = agent.into_iter().flat_map(AgentChecks::checks);
-        let mut with_events = all.clone().filter(|check| check.events.is_some());
-        if with_events.clone().next().is_none() {
-            return VoteRole::Ordinary(vote.verdict);
-        }
-        let others = all.filter(|check| check.events.is_none());
-        let leading = others.max_by_key(|check| seriousness::<S>(check));
-        // A vote that is awaited after an outage still reports the trouble of a check that has ended.
-        let is_awaited =
-            self.is_trouble(vote.verdict) && leading.is_none_or(|check| !check.is_trouble);
-        if is_awaited || with_events.any(|check| check.is_trouble) {
-            return VoteRole::EnoughEvents;
-        }
-        leading.map_or(VoteRole::TooFewEvents, |check| {
-            VoteRole::Ordinary(check.vote)
-        })
-    }
-
-    /// Has an agent of the open incident last voted for trouble? Even if that vote has expired, a quiet log does not end the incident.
-    fn has_unresolved_vote(&self, case: &Case<'_, S>) -> bool {
-        let incident = self.incident.as_deref();
-        let Some(open) = incident.filter(|incident| incident.phase != Phase::Calm) else {
-            return false;
-        };
-        case.votes.iter().any(|vote| {
-            self.is_trouble(vote.verdict)
-                && !self.is_suspended(vote.agent)
-                && open.agents.iter().any(|id| id.as_bytes() == vote.agent)
-        })
-    }
-
     /// Counts the events of all checks with the same id and window together, and lets each of these checks vote by the
     /// result. The threshold n is the lowest among them. Each check has kept its n newest attackers, so together they
     /// have the n newest of all. `votes` are the normal vote and the alarm.
@@ -232,7 +162,7 @@ impl<S: Scenario> Object<S> {
         &mut self,
         votes: [StoredValue; 2],
         mutes: &Mutes,
-        freshness_ms: i64,
+        lifetimes: &Lifetimes,
         now_ms: i64,
     ) -> EventsFollowed {
         let mut checks = self.checks.take().unwrap_or_default();
@@ -248,9 +178,10 @@ impl<S: Scenario> Object<S> {
                 };
                 let was_trouble = check.is_trouble;
                 let grown = check.follow_burst(group.burst, votes, now_ms);
-                let expiry_ms = check.expiry_ms(freshness_ms);
+                let expiry_ms = check.expiry_ms(lifetimes);
                 followed.next_ms = followed.next_ms.into_iter().chain([expiry_ms]).min();
                 if check.is_trouble != was_trouble {
+                    followed.has_trouble_begun |= !was_trouble;
                     followed.has_trouble_ended |= was_trouble;
                     if let Some(incident) = self.incident.as_mut().filter(|_| !was_trouble) {
                         incident.agree(agent_id);

@@ -59,7 +59,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
     ) -> Result<(), Failure> {
         let object = context.objects.entry(key)?.get();
         if let Some(copies) = object.and_then(|object| object.copies.as_ref()) {
-            let usual_ms = context.now_ms.saturating_add(self.scenario.freshness_ms());
+            let usual_ms = self.lifetimes.stale_ms(context.now_ms);
             let until_ms = copies
                 .expiry_ms
                 .get()
@@ -74,9 +74,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
 impl<S: Scenario> ObjectUpdate<'_, S> {
     /// Was the report fresh when it was written, and have other reports overtaken it since?
     pub(crate) fn is_overtaken(&self, opinion: &Opinion<'_, VoteOf<S>>) -> bool {
-        let expiry_ms = opinion
-            .observed_at_ms
-            .saturating_add(self.processor.scenario.freshness_ms());
+        let expiry_ms = self.processor.lifetimes.stale_ms(opinion.observed_at_ms);
         self.original
             .is_some_and(|original| original.at_ms < expiry_ms.min(self.now_ms))
     }

@@ -5,8 +5,9 @@
 
 use crate::{
     object::Object,
-    scenario::Scenario,
+    scenario::{Scenario, VoteOf},
     update::{Effects, ObjectUpdate},
+    votes::{AnyTally as _, Lifetimes},
 };
 
 /// A timer is postponed only if its object has at most this many votes. With more, one more row hardly matters.
@@ -19,6 +20,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
     pub(crate) fn begin_grace(&self, object: &mut Object<S>) {
         object.await_votes(
             &self.processor.scenario,
+            &self.processor.lifetimes,
             self.clock,
             self.original,
             self.now_ms,
@@ -41,11 +43,11 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
     /// Removes the votes, checks and operators' settings that have expired, and ends an incident that is over.
     #[inline(always)]
     pub(crate) fn expire(&mut self, object: &mut Object<S>) -> Effects {
-        let freshness_ms = self.processor.scenario.freshness_ms();
+        let lifetimes = &self.processor.lifetimes;
         let mut found = Effects::default();
-        let mut expired = object.expire(freshness_ms, self.now_ms);
+        let mut expired = object.expire(lifetimes, self.now_ms);
         if object.checks.is_some() {
-            let (votes, has_trouble_ended) = object.expire_checks(freshness_ms, self.now_ms);
+            let (votes, has_trouble_ended) = object.expire_checks(lifetimes, self.now_ms);
             expired.votes += votes;
             found.has_trouble_ended = has_trouble_ended;
         }
@@ -54,7 +56,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         object.forget_expired_copies(self.now_ms);
         let oldest_ms = self
             .now_ms
-            .saturating_sub(self.processor.longest_lifetime_ms());
+            .saturating_sub(self.processor.lifetimes.longest_ms());
         object
             .early_reports
             .take_if(|all| all.forget_before(oldest_ms));
@@ -68,7 +70,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
     /// `None` if nothing can expire.
     #[inline(always)]
     pub(crate) fn next_expiry_ms(&self, object: &Object<S>) -> Option<i64> {
-        let first_ms = object.first_expiry_ms(self.processor.scenario.freshness_ms())?;
+        let first_ms = object.first_expiry_ms(&self.processor.lifetimes)?;
         let again_ms = self.decides_again_ms().unwrap_or(i64::MAX);
         Some(first_ms.min(again_ms))
     }
@@ -126,7 +128,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
     /// expire much earlier, at `expiry_ms`, and its agent reports within half of that time.
     #[inline(always)]
     fn soon_ms(&self, expiry_ms: i64) -> i64 {
-        let quarter_ms = self.processor.scenario.freshness_ms() / 4;
+        let quarter_ms = self.processor.lifetimes.freshness_ms / 4;
         let half_ms = expiry_ms.wrapping_sub(self.now_ms) >> 1;
         self.now_ms.saturating_add(quarter_ms.min(half_ms))
     }
@@ -143,7 +145,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         if has_other_times || object.votes.len() > MAX_VOTES_TO_POSTPONE {
             return;
         }
-        if let Some(first_ms) = object.first_expiry_ms(scenario.freshness_ms())
+        if let Some(first_ms) = object.first_expiry_ms(&self.processor.lifetimes)
             && first_ms > soon_ms
         {
             self.cancel_timer(object);
@@ -170,5 +172,96 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         if let Some(timer_ms) = object.timer_ms {
             self.timers.cancel(self.key, timer_ms);
         }
+    }
+}
+
+/// What [`Object::expire`] has removed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Expired {
+    /// Number of votes that do not count any more.
+    pub(crate) votes: u64,
+    /// Has an acknowledgement or a silence expired?
+    pub(crate) note: bool,
+}
+
+impl<S: Scenario> Object<S> {
+    /// Removes expired votes from the tally, and an expired override, acknowledgement or silence. The votes of agents with
+    /// checks are left alone.
+    pub(crate) fn expire(&mut self, lifetimes: &Lifetimes, now_ms: i64) -> Expired {
+        let mut expired = Expired::default();
+        for at in 0..self.votes.len() {
+            let vote = self.votes.head(at);
+            if vote.counted
+                && vote.expiry_ms(lifetimes) <= now_ms
+                && (self.checks.is_none() || !self.has_checks_of(self.votes.get(at).agent))
+            {
+                if let Some(verdict) = vote.verdict.read::<VoteOf<S>>() {
+                    self.tally.uncount(verdict, vote.weight);
+                    self.trouble.subtract(verdict);
+                }
+                self.votes.uncount(at);
+                expired.votes += 1;
+            }
+        }
+        if self
+            .override_
+            .as_deref()
+            .is_some_and(|o| o.expires_at_ms.is_some_and(|at| at <= now_ms))
+        {
+            self.override_ = None;
+        }
+        if self
+            .acknowledgement
+            .as_deref()
+            .is_some_and(|a| a.expires_at_ms.is_some_and(|at| at <= now_ms))
+        {
+            self.acknowledgement = None;
+            expired.note = true;
+        }
+        if self
+            .silence
+            .as_deref()
+            .is_some_and(|s| s.expires_at_ms <= now_ms)
+        {
+            self.silence = None;
+            expired.note = true;
+        }
+        if self
+            .dismissal_expiry_ms(lifetimes)
+            .is_some_and(|at_ms| at_ms <= now_ms)
+        {
+            self.expire_dismissal();
+        }
+        expired
+    }
+
+    /// The earliest expiry of a vote, a check, the grace period, a dismissal, the override, the acknowledgement or the silence, in ms since 1970.
+    pub(crate) fn first_expiry_ms(&self, lifetimes: &Lifetimes) -> Option<i64> {
+        let votes = (0..self.votes.len())
+            .filter(|at| self.checks.is_none() || !self.has_checks_of(self.votes.get(*at).agent))
+            .map(|at| self.votes.head(at))
+            .filter(|vote| vote.counted)
+            .map(|vote| vote.expiry_ms(lifetimes))
+            .min();
+        let checks = self.checks.as_ref().and_then(|checks| {
+            let expiries = checks.iter().map(|(_, check)| check.expiry_ms(lifetimes));
+            expiries.min()
+        });
+        let override_ = self.override_.as_ref().and_then(|o| o.expires_at_ms);
+        let acknowledgement = self.acknowledgement.as_ref();
+        let acknowledgement = acknowledgement.and_then(|a| a.expires_at_ms);
+        let silence = self.silence.as_ref().map(|s| s.expires_at_ms);
+        let grace = self.grace.as_ref().and_then(|grace| grace.first_end_ms());
+        let dismissal = self.dismissal_expiry_ms(lifetimes);
+        let all = [
+            votes,
+            checks,
+            grace,
+            dismissal,
+            override_,
+            acknowledgement,
+            silence,
+        ];
+        all.into_iter().flatten().min()
     }
 }

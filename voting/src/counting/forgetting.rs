@@ -10,14 +10,14 @@ use crate::{
     object::{Object, has_incident, is_overridden, verdict_of_row},
     scenario::{Scenario, VoteOf},
     update::ScenarioProcessor,
-    votes::{Opinion, expiry},
+    votes::{Lifetimes, Opinion},
 };
 
 impl<S: Scenario> Object<S> {
     /// Since when the object has had no fresh vote, override, silence or incident, in ms since 1970. `None` if it has one.
     /// The result does not include the time for which an incident or a check stayed open after the last transition.
     #[inline(never)]
-    pub(crate) fn idle_since_ms(&self, freshness_ms: i64) -> Option<i64> {
+    pub(crate) fn idle_since_ms(&self, lifetimes: &Lifetimes) -> Option<i64> {
         if self.override_.is_some() || self.silence.is_some() || self.incident.is_some() {
             return None;
         }
@@ -29,13 +29,19 @@ impl<S: Scenario> Object<S> {
             if vote.counted {
                 return None;
             }
-            since_ms = since_ms.max(expiry(vote.observed_at_ms, freshness_ms));
+            since_ms = since_ms
+                .max(lifetimes.stale_ms(vote.observed_at_ms))
+                .max(vote.expiry_ms(lifetimes));
         }
         // Until then, a copy of a signed report from a fast clock would count.
         for (_, dated_ms) in self.early_reports.iter().flat_map(|all| all.latest_times()) {
-            since_ms = since_ms.max(expiry(dated_ms, freshness_ms));
+            since_ms = since_ms.max(lifetimes.stale_ms(dated_ms));
         }
-        Some(since_ms.max(self.release_end_ms(freshness_ms).unwrap_or(i64::MIN)))
+        // Until then, a finding from before the dismissal could arrive, and would count.
+        let dismissed_ms = self
+            .last_dismissal()
+            .map_or(i64::MIN, |one| lifetimes.stale_ms(one.at_ms));
+        Some(since_ms.max(dismissed_ms))
     }
 }
 
@@ -45,7 +51,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
     #[inline(always)]
     pub(crate) fn forgets_at_ms(&self, object: &Object<S>, active_ms: i64) -> Option<i64> {
         let after_ms = self.forget_after_ms?;
-        let since_ms = object.idle_since_ms(self.scenario.freshness_ms())?;
+        let since_ms = object.idle_since_ms(&self.lifetimes)?;
         Some(since_ms.max(active_ms).saturating_add(after_ms))
     }
 
@@ -58,7 +64,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
     pub(crate) fn is_neglected(&self, row: &[u8], now_ms: i64) -> bool {
         let lacks_something = match (Object::<S>::timer_ms(row), self.forget_after_ms) {
             (Some(timer_ms), Some(after_ms)) => {
-                let longest_ms = after_ms.saturating_add(self.scenario.freshness_ms());
+                let longest_ms = after_ms.saturating_add(self.lifetimes.freshness_ms);
                 timer_ms > now_ms.saturating_add(longest_ms)
             }
             (Some(_), None) => false,
@@ -77,8 +83,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         opinion: &Opinion<'_, VoteOf<S>>,
         now_ms: i64,
     ) -> Result<(), Rejected> {
-        let idle_ms =
-            now_ms.saturating_sub(expiry(opinion.observed_at_ms, self.scenario.freshness_ms()));
+        let idle_ms = now_ms.saturating_sub(self.lifetimes.stale_ms(opinion.observed_at_ms));
         if self
             .forget_after_ms
             .is_some_and(|after_ms| idle_ms >= after_ms)

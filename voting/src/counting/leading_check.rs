@@ -2,14 +2,15 @@
 
 use std::{cmp::Ordering, collections::BTreeSet};
 
-use common::schema::{Phase, Severity, Verdict as _};
+use common::schema::Phase;
 
+use super::tally::VotePosition;
 use crate::{
-    object::{Object, VotePosition, report_for, seriousness},
-    scenario::{Scenario, VoteOf, judge::Judge},
+    object::{Object, report_for, seriousness},
+    scenario::{Scenario, judge::Judge},
     votes::{
-        Decision, MAX_VOTES_BYTES, Opinion, StoredValue, StoredVote,
-        checks::{AgentChecks, Check, Checks, ChecksExpired, Validity},
+        Lifetimes, MAX_VOTES_BYTES, Opinion, StoredVote, Validity,
+        checks::{AgentChecks, Check, Checks, ChecksExpired},
     },
 };
 
@@ -37,6 +38,8 @@ pub(crate) struct CheckApplied {
     pub(crate) expires_at_ms: Option<i64>,
     /// Does the report count as trouble (`true`), or as normal? `None` if it does not count.
     pub(crate) is_trouble: Option<bool>,
+    /// Has the check just begun to report a problem, or another one than before?
+    pub(crate) is_new_problem: bool,
     /// Would the checks whose trouble has come back be enough for the alarm? Then the outage of the open incident has
     /// ended without a report, and this is a new outage.
     pub(crate) is_new_outage: bool,
@@ -60,7 +63,7 @@ impl<S: Scenario> Object<S> {
         &self,
         agent_id: &str,
         mut new: Check,
-        freshness_ms: i64,
+        lifetimes: &Lifetimes,
         now_ms: i64,
         latest_ms: i64,
     ) -> Result<Check, CheckRefusal> {
@@ -72,7 +75,13 @@ impl<S: Scenario> Object<S> {
                 &first
             }
         };
-        match agent.compare(&new, latest_ms) {
+        let expired = self
+            .checks
+            .as_ref()
+            .and_then(|all| all.expired.order_of(agent_id, &new.id));
+        let expired = expired.filter(|(at_ms, _)| *at_ms <= latest_ms);
+        let order = expired.map_or(Ordering::Greater, |old| new.order().cmp(&old));
+        match order.min(agent.compare(&new, latest_ms)) {
             Ordering::Less => return Err(CheckRefusal::Outdated),
             Ordering::Equal => return Err(CheckRefusal::Repeated),
             Ordering::Greater if self.is_told(&new, now_ms) => return Err(CheckRefusal::Outdated),
@@ -85,14 +94,14 @@ impl<S: Scenario> Object<S> {
                 .count_event(old, normal, now_ms)
                 .ok_or(CheckRefusal::Repeated)?;
         }
-        if agent.is_full_for(&new, freshness_ms, now_ms) {
+        if agent.is_full_for(&new, lifetimes, now_ms) {
             return Err(CheckRefusal::TooManyChecks);
         }
         let freed = agent.get(&new.id).map_or(0, Check::bytes);
         let more = new.bytes().saturating_sub(freed);
         if more > 0 && agent.bytes(agent_id) + more > MAX_AGENT_BYTES {
             Err(CheckRefusal::ShareUsed)
-        } else if more == 0 || self.has_room_for_checks(more, freshness_ms, now_ms) {
+        } else if more == 0 || self.has_room_for_checks(more, lifetimes, now_ms) {
             Ok(new)
         } else {
             Err(CheckRefusal::ObjectFull)
@@ -134,6 +143,7 @@ impl<S: Scenario> Object<S> {
             recurrence: None,
             report: Vec::new(),
             events: None,
+            pace: vote.pace,
         }
     }
 
@@ -142,12 +152,12 @@ impl<S: Scenario> Object<S> {
     pub(crate) fn apply_check(
         &mut self,
         scenario: Judge<'_, S>,
+        lifetimes: &Lifetimes,
         agent_id: &str,
         mut new: Check,
         is_excluded: bool,
         now_ms: i64,
     ) -> CheckApplied {
-        let freshness_ms = scenario.freshness_ms();
         let mut checks = self.checks.take().unwrap_or_default();
         let agent = checks.take(agent_id);
         let mut agent = agent.unwrap_or_else(|| self.first_checks(agent_id));
@@ -161,18 +171,26 @@ impl<S: Scenario> Object<S> {
         // Some monitors say when trouble began only in their first report of it.
         let open = old.filter(|old| old.is_trouble);
         let resolves_alert = open.is_some_and(Check::is_alert) && !new.is_trouble && !is_excluded;
-        new.began_at_ms = new.began_at_ms.or(open.and_then(|old| old.began_at_ms));
+        let was_open = open.is_some();
+        let inherited_ms = open
+            .filter(|_| new.is_trouble)
+            .and_then(|old| old.began_at_ms);
+        new.began_at_ms = new.began_at_ms.or(inherited_ms);
         let incident = self.incident.as_deref();
         let has_recurred = incident
             .filter(|open| !is_excluded && !matches!(open.phase, Phase::Calm | Phase::Fading))
-            .is_some_and(|open| checks.note_recurrence(&agent, old, &mut new, open, freshness_ms));
+            .is_some_and(|open| {
+                checks.note_recurrence(&agent, old, &mut new, open, lifetimes.freshness_ms)
+            });
         let id = new.id.clone();
+        checks.expired.forget(agent_id, &new);
         agent.end_findings_before(&new);
         agent.insert(new);
-        let expired = agent.remove_expired(self.normal_vote(), freshness_ms, now_ms);
+        let expired = agent.remove_expired(self.normal_vote(), lifetimes, now_ms);
+        checks.expired.add(agent_id, &expired.silent);
         let position = self.position_of(agent_id);
         self.vote_by_checks(agent_id, &agent, &expired);
-        let expiries = agent.checks().iter().map(|one| one.expiry_ms(freshness_ms));
+        let expiries = agent.checks().iter().map(|one| one.expiry_ms(lifetimes));
         let expires_at_ms = expiries.min();
         let is_trouble = agent.get(&id).map(|c| c.is_trouble);
         checks.put(agent_id, agent);
@@ -183,6 +201,7 @@ impl<S: Scenario> Object<S> {
             position,
             expires_at_ms,
             is_trouble,
+            is_new_problem: is_trouble == Some(true) && !is_excluded && (!was_open || has_recurred),
             is_new_outage,
             has_trouble_ended: expired.has_trouble_ended && !is_excluded,
             resolves_alert,
@@ -192,19 +211,20 @@ impl<S: Scenario> Object<S> {
     /// Ends and removes the checks whose time has come. Returns the number of agents that have lost their vote, and
     /// whether trouble that counted has reached its announced end.
     #[cold]
-    pub(crate) fn expire_checks(&mut self, freshness_ms: i64, now_ms: i64) -> (u64, bool) {
+    pub(crate) fn expire_checks(&mut self, lifetimes: &Lifetimes, now_ms: i64) -> (u64, bool) {
         let mut checks = self.checks.take().unwrap_or_default();
         let due = checks.iter();
-        let due = due.filter(|(_, check)| check.expiry_ms(freshness_ms) <= now_ms);
+        let due = due.filter(|(_, check)| check.expiry_ms(lifetimes) <= now_ms);
         let due: BTreeSet<String> = due.map(|(agent_id, _)| agent_id.to_owned()).collect();
         let mut votes = 0;
         let mut has_trouble_ended = false;
         for agent_id in due {
             let mut agent = checks.take(&agent_id).unwrap_or_default();
-            let expired = agent.expire(self.normal_vote(), freshness_ms, now_ms);
+            let expired = agent.expire(self.normal_vote(), lifetimes, now_ms);
             has_trouble_ended |=
                 expired.has_trouble_ended && !self.is_suspended(agent_id.as_bytes());
             self.vote_by_checks(&agent_id, &agent, &expired);
+            checks.expired.add(&agent_id, &expired.silent);
             votes += u64::from(agent.checks().is_empty());
             checks.put(&agent_id, agent);
         }
@@ -221,7 +241,7 @@ impl<S: Scenario> Object<S> {
     ) {
         let checks = agent.checks().iter();
         let leading = checks.max_by_key(|c| (seriousness::<S>(c), c.voted_at_ms(), c.sequence));
-        let Some(check) = leading.or(expired.silent.as_ref()) else {
+        let Some(check) = leading.or(expired.silent.last()) else {
             return;
         };
         let (at_ms, sequence) = match leading {
@@ -229,7 +249,10 @@ impl<S: Scenario> Object<S> {
             None => agent.removed().unwrap_or(check.order()),
         };
         let vote = Opinion::new("", agent_id, check.vote, at_ms).with_weight(check.weight);
-        let at = self.position_of(agent_id);
+        let at = VotePosition {
+            pace: check.pace,
+            ..self.position_of(agent_id)
+        };
         self.put_vote(
             at,
             &vote.with_sequence(sequence),
@@ -237,13 +260,42 @@ impl<S: Scenario> Object<S> {
             &check.report,
         );
         if leading.is_none() {
-            self.release(agent_id);
+            self.end_suspension(agent_id);
         }
+    }
+
+    /// Keeps the reports of an agent that `is_discarded` selects from ever counting again.
+    pub(crate) fn discard_checks(&mut self, agent_id: &str, is_discarded: impl Fn(&Check) -> bool) {
+        let Some(agent) = self
+            .checks
+            .as_ref()
+            .and_then(|all| all.of(agent_id.as_bytes()))
+        else {
+            let vote = self.votes.find(agent_id).map(|at| self.votes.get(at));
+            if vote.is_ok_and(|vote| is_discarded(&self.plain_check(&vote))) {
+                self.discard_vote(agent_id);
+            }
+            return;
+        };
+        if agent.checks().iter().all(&is_discarded) {
+            return self.discard_vote(agent_id);
+        }
+        let mut checks = self.checks.take().unwrap_or_default();
+        let mut agent = checks.take(agent_id).unwrap_or_default();
+        agent.retain(|check| !is_discarded(check));
+        // A suspended vote is removed from the tally again before the next decision.
+        self.vote_by_checks(agent_id, &agent, &ChecksExpired::default());
+        checks.put(agent_id, agent);
+        self.checks = Some(checks);
     }
 
     /// Removes the checks of an agent whose vote does not count.
     pub(crate) fn remove_checks_of(&mut self, agent_id: &str) {
-        let agent = self.checks.as_mut().and_then(|all| all.take(agent_id));
+        let agent = self.checks.as_mut().and_then(|all| {
+            let agent = all.take(agent_id)?;
+            all.expired.add(agent_id, agent.checks());
+            Some(agent)
+        });
         self.checks.take_if(|checks| checks.is_empty());
         let Some(agent) = agent else {
             return;
@@ -274,7 +326,7 @@ impl<S: Scenario> Object<S> {
         };
         let mut imagined = Self::default();
         for vote in self.votes.iter().filter(|vote| vote.counted) {
-            let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
+            let agent_id = vote.agent_id();
             let own = recurred.iter().filter(|(id, _)| *id == agent_id);
             let (value, report) = match own.max_by_key(|(_, check)| seriousness::<S>(check)) {
                 Some((_, check)) => (check.vote, report_for::<S>(&[&check.report])),
@@ -289,24 +341,5 @@ impl<S: Scenario> Object<S> {
             .is_none_or(|set| set.ends_with_incident)
             && imagined.votes_for_alarm(scenario, now_ms)
             && self.votes_for_alarm(scenario, now_ms)
-    }
-
-    /// Do the votes decide for an alarm, whatever an operator has set?
-    pub(crate) fn votes_for_alarm(&self, scenario: Judge<'_, S>, now_ms: i64) -> bool {
-        let decision = self.vote(scenario, now_ms);
-        matches!(decision, Decision::Verdict(verdict) if verdict.severity() != Severity::Normal)
-    }
-
-    /// Like [`Self::set_vote`], for a vote in its stored form.
-    pub(crate) fn put_vote(
-        &mut self,
-        at: VotePosition,
-        vote: &Opinion<'_, StoredValue>,
-        counted: bool,
-        report: &[u8],
-    ) {
-        // A vote that only another release knows is stored, but is not in the tally.
-        let value = vote.verdict.read::<VoteOf<S>>().filter(|_| counted);
-        self.set_vote(at, vote, vote.verdict, value, report);
     }
 }

@@ -10,3 +10,5 @@ mod forgetting;
 mod leading_check;
 mod pruning;
 mod reports;
+mod statuses;
+pub(crate) mod tally;

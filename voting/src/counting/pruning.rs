@@ -1,9 +1,10 @@
 //! Keeps an object small: the limit for its reports, and the removal of expired votes.
 
+use super::tally::VotePosition;
 use crate::{
-    object::{Object, VotePosition},
+    object::Object,
     scenario::Scenario,
-    votes::{MAX_VOTES_BYTES, StoredVote},
+    votes::{Lifetimes, MAX_VOTES_BYTES, StoredVote},
 };
 
 /// An object keeps this number of expired votes, so that operators see which agents have fallen silent.
@@ -11,9 +12,8 @@ const MAX_EXPIRED_VOTES: usize = 16;
 
 impl<S: Scenario> Object<S> {
     /// Are the votes within their size limit if this report is stored? `at` comes from [`Self::check`].
-    #[must_use]
     #[inline(always)]
-    pub fn has_room(&self, at: VotePosition, agent_id: &str, report: &[u8]) -> bool {
+    pub(crate) fn has_room(&self, at: VotePosition, agent_id: &str, report: &[u8]) -> bool {
         let limit = MAX_VOTES_BYTES.saturating_sub(self.reserved_for_checks());
         self.votes.has_room(at.vote, agent_id, report, limit)
     }
@@ -24,25 +24,30 @@ impl<S: Scenario> Object<S> {
         &self,
         agent_id: &str,
         report: &[u8],
-        freshness_ms: i64,
+        lifetimes: &Lifetimes,
         now_ms: i64,
     ) -> bool {
         let others = self
             .votes
             .iter()
             .filter(|vote| vote.agent != agent_id.as_bytes());
-        let fresh = others.filter(|vote| self.is_fresh(vote, freshness_ms, now_ms));
+        let fresh = others.filter(|vote| self.is_fresh(vote, lifetimes, now_ms));
         let used: usize = fresh.map(|vote| vote.estimated_bytes()).sum();
         used + self.reserved_for_checks() + StoredVote::estimate(agent_id, report)
             <= MAX_VOTES_BYTES
     }
 
     /// Is there room for `more` bytes of checks, if expired votes do not count?
-    pub(crate) fn has_room_for_checks(&self, more: usize, freshness_ms: i64, now_ms: i64) -> bool {
+    pub(crate) fn has_room_for_checks(
+        &self,
+        more: usize,
+        lifetimes: &Lifetimes,
+        now_ms: i64,
+    ) -> bool {
         let fresh = self
             .votes
             .iter()
-            .filter(|vote| self.is_fresh(vote, freshness_ms, now_ms));
+            .filter(|vote| self.is_fresh(vote, lifetimes, now_ms));
         let for_checks = self.reserved_for_checks() + 2 * more;
         if self.votes.estimated_bytes() + for_checks <= MAX_VOTES_BYTES {
             return true;
@@ -57,10 +62,10 @@ impl<S: Scenario> Object<S> {
     }
 
     /// Does a vote still count when the object has handled its timer, if that is due?
-    fn is_fresh(&self, vote: &StoredVote<'_>, freshness_ms: i64, now_ms: i64) -> bool {
+    fn is_fresh(&self, vote: &StoredVote<'_>, lifetimes: &Lifetimes, now_ms: i64) -> bool {
         (vote.counted || self.is_suspended(vote.agent))
             && (self.timer_ms.is_some_and(|due_ms| due_ms > now_ms)
-                || vote.expiry_ms(freshness_ms) > now_ms
+                || vote.expiry_ms(lifetimes) > now_ms
                 || self.has_checks_of(vote.agent))
     }
 

@@ -3,14 +3,17 @@
 use common::schema::{Cause, CheckFields, urls::hide_queries};
 use streams::task::processor::{Context, Failure, Reason, Record, Rejected};
 
-use super::clocks::check_time;
+use super::{
+    clocks::check_time,
+    tally::{VoteOutcome, VotePosition},
+};
 use crate::{
     agents::{
         late::LateReport,
         signatures::{count_signature_failure, refuse},
     },
     object::{
-        Object, VoteOutcome, VotePosition,
+        Object,
         early::{Novelty, SignedReport},
     },
     scenario::{Scenario, VoteOf, checked_opinion},
@@ -18,7 +21,7 @@ use crate::{
         Effects, ObjectUpdate, ScenarioProcessor,
         keys::{key_without_query, other_spelling, same_key},
     },
-    votes::{MAX_VOTES_BYTES, Opinion},
+    votes::{MAX_VOTES_BYTES, Opinion, Pace, StoredValue, Validity},
 };
 
 /// A report in its three forms.
@@ -48,7 +51,7 @@ enum Placement {
     Check(CheckFields),
     /// The object has this report already.
     Repeated,
-    /// The object has a newer report of the agent, or was released after this finding.
+    /// The object has a newer report of the agent, or its alarm was dismissed after this finding.
     Outdated,
     /// The object id has another, canonical spelling. The report is processed under this key instead.
     OtherKey(Vec<u8>),
@@ -220,14 +223,9 @@ impl<S: Scenario> ScenarioProcessor<S> {
     ) -> Result<Placement, Rejected> {
         let opinion = report.opinion;
         let agent_id = opinion.agent_id;
-        if self.checks_report_age {
-            if self.keys.is_some() {
-                // The time of a copy is not signed.
-                self.check_not_forgotten(object, opinion, update.clock.now_ms)?;
-            }
-            if object.is_released(opinion) {
-                return Ok(Placement::Outdated);
-            }
+        if self.keys.is_some() {
+            // The time of a copy is not signed.
+            self.check_not_forgotten(object, opinion, update.clock.now_ms)?;
         }
         // The fields of a check are not in the scenario's own schema. A report without them can still be about the
         // agent's unnamed check.
@@ -237,7 +235,13 @@ impl<S: Scenario> ScenarioProcessor<S> {
         if may_be_check && let Some(fields) = self.check_fields(report, object)? {
             return Ok(Placement::Check(fields));
         }
-        let position = match object.check(opinion) {
+        if object.was_dismissed_since(opinion.observed_at_ms)
+            && update.discards_vote(StoredValue::of(opinion.verdict), false)
+        {
+            return Ok(Placement::Outdated);
+        }
+        let position = match object.check(opinion, |old| update.pace_of_vote(object, old, opinion))
+        {
             VoteOutcome::Newer(position) => position,
             VoteOutcome::Repeated => return Ok(Placement::Repeated),
             VoteOutcome::Outdated => {
@@ -248,9 +252,9 @@ impl<S: Scenario> ScenarioProcessor<S> {
             }
         };
         let value = report.record.value;
-        let freshness_ms = self.scenario.freshness_ms();
         let has_room = object.has_room(position, agent_id, value);
-        if has_room || object.has_room_without_expired(agent_id, value, freshness_ms, update.now_ms)
+        if has_room
+            || object.has_room_without_expired(agent_id, value, &self.lifetimes, update.now_ms)
         {
             return Ok(Placement::Vote(VoteSlot { position, has_room }));
         }
@@ -281,28 +285,35 @@ impl<S: Scenario> ScenarioProcessor<S> {
     ) -> Effects {
         let opinion = report.opinion;
         let now_ms = update.now_ms;
-        let freshness_ms = self.scenario.freshness_ms();
-        let lifetime_ms = slot.position.pace.lifetime_ms(freshness_ms);
-        let expires_at_ms = opinion.observed_at_ms.saturating_add(lifetime_ms);
+        let pace = slot.position.pace;
+        let expires_at_ms =
+            self.lifetimes
+                .expiry_ms(Validity::Freshness, pace, opinion.observed_at_ms);
         let is_fresh = expires_at_ms > now_ms;
-        self.note_heard(report, is_fresh, now_ms, || {
-            object.renewal_ms(slot.position, opinion)
-        });
-        object.apply(
+        self.note_heard(report, is_fresh, now_ms, pace);
+        object.discard_reports_before_mute(opinion.agent_id);
+        let counted = is_fresh.then_some(opinion.verdict);
+        object.set_vote(
             slot.position,
             opinion,
-            freshness_ms,
-            now_ms,
+            StoredValue::of(opinion.verdict),
+            counted,
             report.record.value,
         );
+        // Only a dismissal needs to know.
+        let mut is_new_problem = object.override_.is_some()
+            && !slot.position.was_trouble::<VoteOf<S>>(self.threshold)
+            && !object.awaits_problem_of(opinion.agent_id, "");
         if object.grace.is_some() {
             object.note_awaited(opinion, "", report.record.value);
         }
         let is_excluded = update.suspend_if_muted(object, opinion.agent_id);
+        let is_problem = is_fresh && !is_excluded && self.threshold.is_reached_by(opinion.verdict);
+        is_new_problem &= is_problem;
         if !is_fresh {
             self.count_late(update, Some(object), opinion);
             object.prune();
-        } else if self.threshold.is_reached_by(opinion.verdict) && !is_excluded {
+        } else if is_problem {
             self.note_trouble(update, object, slot.position, report);
         }
         if !slot.has_room {
@@ -310,6 +321,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         }
         Effects {
             is_excluded_report: is_excluded,
+            is_new_problem,
             next_ms: is_fresh.then_some(expires_at_ms),
             ..Effects::default()
         }
@@ -322,7 +334,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         report: &AgentReport<'_, '_, S>,
         is_fresh: bool,
         now_ms: i64,
-        renewal_ms: impl FnOnce() -> Option<i64>,
+        pace: Pace,
     ) {
         if let Some(activity) = &self.activity {
             activity.heard(
@@ -330,7 +342,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 report.dated_ms,
                 is_fresh,
                 now_ms,
-                renewal_ms,
+                pace,
             );
         }
     }

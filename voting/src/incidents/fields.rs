@@ -12,9 +12,10 @@ use common::{
 
 use super::evidence::USUAL_REPORT_BYTES;
 use crate::{
-    object::{Explanation, Object},
+    object::Object,
     scenario::{Scenario, VoteOf},
     update::{Codecs, ObjectUpdate},
+    verdict::explanation::Explanation,
     votes::{StoredVote, first_report::TroubleThreshold},
 };
 
@@ -113,7 +114,7 @@ impl<S: Scenario> Codecs<S> {
 fn votes_by_relevance<'o, S: Scenario>(scenario: &S, object: &'o Object<S>) -> Vec<StoredVote<'o>> {
     let threshold = TroubleThreshold::new(scenario.trouble_from());
     let mut votes = Vec::from_iter(object.votes.iter());
-    votes.retain(|vote| !object.is_set_aside(str::from_utf8(vote.agent).unwrap_or_default()));
+    votes.retain(|vote| !object.is_set_aside(vote.agent_id()));
     votes.sort_by_cached_key(|vote| {
         let value = vote.verdict.read::<VoteOf<S>>();
         let is_trouble = value.is_some_and(|value| threshold.is_reached_by(value));

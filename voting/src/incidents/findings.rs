@@ -59,7 +59,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         let is_finding =
             |vote: &StoredVote<'_>| vote.counted && (adds_up || object.is_trouble(vote.verdict));
         for vote in object.votes.iter().filter(is_finding).take(MAX_LISTED) {
-            let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
+            let agent_id = vote.agent_id();
             for finding in stored_findings(object, &vote) {
                 self.add_stored_finding(&mut details, agent_id, &finding);
             }

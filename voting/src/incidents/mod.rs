@@ -11,11 +11,12 @@ use common::{
 use streams::{store::hash_index::to_u32, task::epoch::Destination};
 
 use crate::{
+    counting::tally::VotePosition,
     incidents::findings::add_finding,
-    object::{Object, VotePosition, verdict_at},
+    object::{Object, verdict_at},
     scenario::{Scenario, VoteOf},
     update::{Effects, ObjectUpdate},
-    votes::{Decision, Measurement, Opinion, first_report::FirstAlarmReport},
+    votes::{Measurement, Opinion, first_report::FirstAlarmReport},
 };
 
 pub(crate) mod evidence;
@@ -102,7 +103,9 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
     ) -> Effects {
         // Most reports only confirm that an object is normal, or that its alarm goes on. Neither changes an incident.
         let incident = object.incident.as_ref();
-        if !may_have_changed && incident.is_none_or(|open| open.phase == Phase::Alarm) {
+        if !may_have_changed && incident.is_none_or(|open| open.phase == Phase::Alarm)
+            || found.has_closed_incident
+        {
             return Effects::default();
         }
         self.follow_decision(object, cause, found);
@@ -145,7 +148,11 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
                 IncidentInput::Alarm(verdict.name(), verdict.severity())
             }
             (Some(_), Basis::Override)
-                if object.votes_for_alarm(self.processor.judge(), self.now_ms) =>
+                if object
+                    .override_
+                    .as_ref()
+                    .is_some_and(|set| set.ends_with_incident)
+                    || object.votes_for_alarm(self.processor.judge(), self.now_ms) =>
             {
                 IncidentInput::SetToNormal
             }
@@ -173,6 +180,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         list_agents(&mut incident, object, total.is_some(), began_ms);
         incident.details = Some(self.first_details(object, total.is_some()));
         object.trouble.forget();
+        object.expire_dismissal();
         if let Some(checks) = &mut object.checks {
             checks.clear_recurrences();
         }
@@ -234,23 +242,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         object.acknowledgement.take().is_some()
     }
 
-    /// Ends the override that dismisses an alarm, if the votes are for a more serious one, or for one that is held.
-    #[cold]
-    pub(crate) fn end_outdated_dismissal(&self, object: &mut Object<S>) {
-        if object
-            .override_
-            .as_ref()
-            .is_some_and(|set| set.ends_with_incident)
-            && let Some(incident) = &object.incident
-            && let Decision::Verdict(verdict) = object.vote(self.processor.judge(), self.now_ms)
-            && (verdict.severity() > incident.severity
-                || self.processor.scenario.held_verdicts().contains(&verdict))
-        {
-            object.end_dismissal();
-        }
-    }
-
-    /// Ends the incident of an outage whose end was not reported, so that the present alarm gets its own.
+    /// Ends the incident of a dismissed alarm, or of an outage whose end was not reported, so that the present alarm gets its own.
     #[cold]
     pub(crate) fn begin_new_outage(&mut self, object: &mut Object<S>) -> Effects {
         // The time at which an incident begins is part of its id, so two incidents must not begin in the same ms.
@@ -312,10 +304,7 @@ pub(crate) fn ends_silent_incident<S: Scenario>(object: &Object<S>, found: &Effe
 /// missing if the alerts of the other agents have expired before.
 #[inline]
 fn has_last_trouble_ended<S: Scenario>(object: &Object<S>, found: &Effects) -> bool {
-    let grace = object.grace.as_ref();
-    found.has_trouble_ended
-        && object.trouble.is_empty()
-        && !grace.is_some_and(|grace| grace.awaits_trouble())
+    found.has_trouble_ended && object.trouble.is_empty() && !object.awaits_problem()
 }
 
 /// Lists in a new incident the agents that report trouble, and the one that was first. If the scenario `adds_up` the
@@ -336,8 +325,7 @@ fn list_agents<S: Scenario>(
         let Some(at_ms) = seen_ms.or(is_trouble.then_some(vote.observed_at_ms)) else {
             continue;
         };
-        // Rows with other ids than UTF-8 are refused.
-        let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
+        let agent_id = vote.agent_id();
         incident.agree(agent_id);
         if first.is_none_or(|(first_ms, _)| at_ms < first_ms) {
             first = Some((at_ms, agent_id));

@@ -26,11 +26,15 @@ pub struct Withdrawal {
 /// The excluded votes of an object. Stored rows contain this type, so a change needs a new layout.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Exclusions {
-    /// The agents whose vote is fresh, and counts again when their mute or withdrawal ends.
+    /// The agents whose vote is fresh, but muted or withdrawn.
     #[serde(rename = "held")]
     pub(crate) suspended: BTreeSet<String>,
     /// Each withdrawal has the time and the sequence number of the discarded vote.
     pub(crate) withdrawals: BTreeMap<String, (Withdrawal, (i64, i64))>,
+    /// The agents whose vote never counts again, because it is from before their mute, or has expired during that. They stay here
+    /// while they are suspended, or an incident is open. Rows have them in a section of their own.
+    #[serde(skip)]
+    pub(crate) from_before_mute: BTreeSet<String>,
 }
 
 /// The votes that an object has lost to an outage. Stored rows contain this type, so a change needs a new section.
@@ -58,16 +62,16 @@ pub(crate) struct AwaitedVote {
 pub(crate) struct AlarmHold {
     /// Index of the held verdict. The state has another verdict during an override or a more serious alarm.
     pub(crate) verdict: Option<u8>,
-    /// The last release.
-    pub(crate) release: Option<AlarmRelease>,
+    /// The last dismissal.
+    pub(crate) dismissal: Option<Dismissal>,
 }
 
-/// An operator has discarded all findings up to a time.
+/// An operator has dismissed or released an alarm, and so discarded all findings up to a time.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct AlarmRelease {
+pub(crate) struct Dismissal {
     pub(crate) at_ms: i64,
     pub(crate) operator: Option<String>,
-    /// Set while the release stands in for a missing quorum, which it does for as long as a vote counts.
+    /// Set while the dismissal stands in for a missing verdict: for one freshness, or until the next alarm.
     pub(crate) is_fresh: bool,
 }
 

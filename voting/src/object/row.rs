@@ -70,6 +70,10 @@ const EARLY_SECTION: u8 = 9;
 const HOLD_SECTION: u8 = 10;
 /// The tag of the section with the [`IncidentDetails`].
 const DETAILS_SECTION: u8 = 11;
+/// The tag of the section with the [paces](Checks::paces) of the checks.
+const PACES_SECTION: u8 = 12;
+/// The tag of the section with [`Exclusions::from_before_mute`].
+const BEFORE_MUTE_SECTION: u8 = 13;
 /// Typical length of the head of a row, in bytes.
 const USUAL_HEAD_BYTES: usize = 32;
 
@@ -96,6 +100,7 @@ impl<S: Scenario> Value for Object<S> {
             || self.override_.is_some()
             || self.early_reports.is_some()
             || self.hold.is_some()
+            || self.exclusions.is_some()
             || self.incident_details().is_some()
         {
             self.put_sections(out);
@@ -223,6 +228,7 @@ impl<S: Scenario> Value for Object<S> {
             + history
             + self.incident_bytes()
             + self.checks_bytes()
+            + self.checks.as_ref().map_or(0, |all| all.expired.bytes())
             + self.exclusions.as_ref().map_or(0, |all| all.bytes())
             + self.grace.as_ref().map_or(0, |grace| grace.bytes())
             + self.schedule.as_ref().map_or(0, |one| one.bytes())
@@ -301,10 +307,35 @@ impl<S: Scenario> Object<S> {
             sections.push(DETAILS_SECTION);
             packed::put_bytes(&mut sections, &details::encode(details));
         }
+        if let Some(paces) = self.checks.as_ref().and_then(|checks| checks.paces()) {
+            sections.push(PACES_SECTION);
+            append_with_length(&mut sections, &paces);
+        }
+        if let Some(all) = self
+            .exclusions
+            .as_ref()
+            .filter(|all| !all.from_before_mute.is_empty())
+        {
+            sections.push(BEFORE_MUTE_SECTION);
+            append_with_length(&mut sections, &all.from_before_mute);
+        }
         if !sections.is_empty() {
             out.push(SECTIONS_LAYOUT);
             packed::put_bytes(out, &sections);
         }
+    }
+
+    /// Removes what release 0.10 cannot read. During a rolling upgrade, it may take over the partition at any time.
+    #[cold]
+    pub(crate) fn remove_new_sections(&mut self) {
+        if let Some(checks) = &mut self.checks {
+            checks.set_paces(Default::default());
+        }
+        self.checks.take_if(|checks| checks.is_empty());
+        if let Some(all) = &mut self.exclusions {
+            all.from_before_mute.clear();
+        }
+        self.exclusions.take_if(|all| all.is_empty());
     }
 
     /// Appends the [`Head`] as postcard would, in a third of the time.
@@ -549,6 +580,8 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     let hold = take_prefix(&mut sections, HOLD_SECTION)?;
     let hold = hold.map(|mut bytes| take(&mut bytes)).transpose()?;
     let details = take_prefix(&mut sections, DETAILS_SECTION)?;
+    let paces = take_prefix(&mut sections, PACES_SECTION)?;
+    let from_before_mute = take_prefix(&mut sections, BEFORE_MUTE_SECTION)?;
     if let Some(tag) = sections.first() {
         return Err(format!(
             "section {tag} was written by another version of this service"
@@ -597,6 +630,12 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     }
     if let Some(open) = &mut row.incident {
         open.details = details.map(details::decode).transpose()?;
+    }
+    if let Some((checks, mut bytes)) = row.checks.as_mut().zip(paces) {
+        checks.set_paces(take(&mut bytes)?);
+    }
+    if let Some((all, mut bytes)) = row.exclusions.as_mut().zip(from_before_mute) {
+        all.from_before_mute = take(&mut bytes)?;
     }
     if let Some(mut bytes) = numbers {
         take::<ExactNumbers>(&mut bytes)?.add_to(&mut row);

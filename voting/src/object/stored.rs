@@ -11,7 +11,7 @@ use super::{
     row::{ObjectRow, read},
     verdict_since_ms,
 };
-use crate::votes::StoredVote;
+use crate::votes::{StoredVote, Validity};
 
 /// The vote of one agent: its latest report, or the latest one about its most serious check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,7 +69,10 @@ impl StoredCheck {
                 .flat_map(|all| all.counted(check.has_enough_events()))
                 .cloned()
                 .collect(),
-            events_end_ms: check.has_enough_events().then(|| check.expiry_ms(0)),
+            events_end_ms: match check.validity {
+                Validity::EndsAt(at_ms) if check.events.is_some() => Some(at_ms),
+                _ => None,
+            },
         });
         Ok(stored.collect())
     }

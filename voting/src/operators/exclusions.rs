@@ -14,7 +14,7 @@ use crate::{
         parts::{Exclusions, Withdrawal},
     },
     scenario::{Scenario, VoteOf},
-    votes::AnyTally as _,
+    votes::{AnyTally as _, Lifetimes},
 };
 
 /// Maximum number of withdrawals in one object.
@@ -27,11 +27,17 @@ pub(crate) struct ExclusionsApplied {
     pub(crate) has_changed: bool,
     /// Has a vote for trouble stopped to count?
     pub(crate) has_removed_trouble: bool,
+    /// Has a vote for trouble from the time of a mute begun to count?
+    pub(crate) has_added_trouble: bool,
     /// When the function must be called again, in ms since 1970.
     pub(crate) next_ms: Option<i64>,
 }
 
 impl Exclusions {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.suspended.is_empty() && self.withdrawals.is_empty() && self.from_before_mute.is_empty()
+    }
+
     /// Will time alone change something?
     pub(crate) fn is_pending(&self) -> bool {
         let mut withdrawals = self.withdrawals.values();
@@ -44,9 +50,9 @@ impl Exclusions {
         300 + agents.map(|id| 32 + id.len()).sum::<usize>() + 500 * self.withdrawals.len()
     }
 
-    /// Appends the excluded votes to the scenario's explanation.
+    /// Names the excluded votes, if there are any.
     #[cold]
-    pub(crate) fn explain(&self, why: Option<String>) -> String {
+    pub(crate) fn describe(&self) -> Option<String> {
         let muted = self
             .suspended
             .iter()
@@ -58,8 +64,7 @@ impl Exclusions {
             .map(|id| format!("{id} (withdrawn)"));
         let list = muted.chain(withdrawn).join(", ");
         let list = &list[..list.floor_char_boundary(MAX_WHY_BYTES)];
-        let why = why.map_or_else(String::new, |why| why + "; ");
-        format!("{why}not counted: {list}")
+        (!list.is_empty()).then(|| format!("not counted: {list}"))
     }
 }
 
@@ -93,10 +98,21 @@ impl<S: Scenario> Object<S> {
     }
 
     /// Call this when a vote has stopped being fresh before its usual time.
-    pub(crate) fn release(&mut self, agent_id: &str) {
+    pub(crate) fn end_suspension(&mut self, agent_id: &str) {
         if let Some(all) = &mut self.exclusions {
             all.suspended.remove(agent_id);
+            all.from_before_mute.remove(agent_id);
         }
+    }
+
+    /// Discards what an agent has reported before its mute, when it reports again or the mute ends. Returns `true` if there was any.
+    #[inline(always)]
+    pub(crate) fn discard_reports_before_mute(&mut self, agent_id: &str) -> bool {
+        let has_any = self.is_from_before_mute(agent_id);
+        if has_any {
+            self.discard_vote(agent_id);
+        }
+        has_any
     }
 
     /// Until when the votes of an agent do not count, in ms since 1970; `None` if they count at `now_ms`.
@@ -128,9 +144,9 @@ impl<S: Scenario> Object<S> {
         is_excluded
     }
 
-    /// The positions of the votes that count although their agents are muted. Searches from the shorter list.
-    fn muted_positions(&self, mutes: &Mutes, now_ms: i64) -> impl Iterator<Item = usize> {
-        let positions = if mutes.len() < self.votes.len() {
+    /// The positions of the votes of muted agents. Searches from the shorter list.
+    fn positions_of(&self, mutes: &Mutes, now_ms: i64) -> impl Iterator<Item = usize> {
+        if mutes.len() < self.votes.len() {
             let found = mutes.active(now_ms).map(|m| self.votes.find(&m.agent_id));
             Either::Left(found.flatten())
         } else {
@@ -138,8 +154,37 @@ impl<S: Scenario> Object<S> {
                 (0..self.votes.len())
                     .filter(move |at| mutes.until_ms(self.votes.get(*at).agent, now_ms).is_some()),
             )
-        };
-        positions.filter(|at| self.votes.head(*at).counted)
+        }
+    }
+
+    /// The positions of the votes that count although their agents are muted.
+    fn muted_positions(&self, mutes: &Mutes, now_ms: i64) -> impl Iterator<Item = usize> {
+        self.positions_of(mutes, now_ms)
+            .filter(|at| self.votes.head(*at).counted)
+    }
+
+    /// The muted agents whose expired problem could still keep the incident open.
+    fn muted_witnesses(&self, mutes: &Mutes, now_ms: i64) -> Vec<String> {
+        let positions = self
+            .incident
+            .iter()
+            .flat_map(|_| self.positions_of(mutes, now_ms));
+        let expired = positions
+            .map(|at| self.votes.get(at))
+            .filter(|vote| !vote.counted && self.is_trouble(vote.verdict));
+        let agent_ids = expired.map(|vote| vote.agent_id());
+        agent_ids
+            .filter(|id| !self.is_suspended(id.as_bytes()) && !self.is_from_before_mute(id))
+            .map(str::to_owned)
+            .collect()
+    }
+
+    /// Has a mute ended the vote of this agent for good?
+    #[inline(always)]
+    pub(crate) fn is_from_before_mute(&self, agent_id: &str) -> bool {
+        self.exclusions
+            .as_ref()
+            .is_some_and(|all| all.from_before_mute.contains(agent_id))
     }
 
     /// Was the object last changed under other mutes, so that its votes or its timer are wrong?
@@ -147,18 +192,19 @@ impl<S: Scenario> Object<S> {
         let mut suspended = self.exclusions.iter().flat_map(|all| &all.suspended);
         suspended.any(|agent_id| self.excluded_until_ms(agent_id, mutes, now_ms) < self.timer_ms)
             || self.muted_positions(mutes, now_ms).next().is_some()
+            || !self.muted_witnesses(mutes, now_ms).is_empty()
             || self
                 .grace
                 .as_ref()
                 .is_some_and(|grace| grace.awaits_muted(mutes, now_ms))
     }
 
-    /// Removes excluded votes from the tally, and adds those whose exclusion has ended.
+    /// Removes excluded votes from the tally, and adds those that came during an exclusion which has ended.
     #[inline(never)]
     pub(crate) fn apply_exclusions(
         &mut self,
         mutes: &Mutes,
-        freshness_ms: i64,
+        lifetimes: &Lifetimes,
         now_ms: i64,
     ) -> ExclusionsApplied {
         let mut applied = ExclusionsApplied::default();
@@ -173,7 +219,9 @@ impl<S: Scenario> Object<S> {
         let positions: BTreeSet<usize> = positions
             .chain(self.muted_positions(mutes, now_ms))
             .collect();
-        if positions.is_empty() && self.exclusions.is_none() {
+        let mut newly_muted = self.muted_witnesses(mutes, now_ms);
+        applied.has_changed |= !newly_muted.is_empty();
+        if positions.is_empty() && newly_muted.is_empty() && self.exclusions.is_none() {
             return applied;
         }
         let mut times = Vec::new();
@@ -181,13 +229,22 @@ impl<S: Scenario> Object<S> {
             let vote = self.votes.get(at);
             let agent_id = String::from_utf8_lossy(vote.agent).into_owned();
             // Checks have their own times.
-            let expires_ms = Some(vote.expiry_ms(freshness_ms));
+            let expires_ms = Some(vote.expiry_ms(lifetimes));
             let expires_ms = expires_ms.filter(|_| !self.has_checks_of(vote.agent));
             let is_fresh = expires_ms.is_none_or(|at_ms| at_ms > now_ms);
             let until_ms = self.excluded_until_ms(&agent_id, mutes, now_ms);
             let was_suspended = self.is_suspended(vote.agent);
+            let is_trouble = self.is_trouble(vote.verdict);
+            if until_ms.is_none() && self.discard_reports_before_mute(&agent_id) {
+                newly_muted.push(agent_id);
+                continue;
+            }
+            if !was_suspended || !is_fresh {
+                newly_muted.push(agent_id.clone());
+            }
             applied.has_changed |= is_fresh && was_suspended != until_ms.is_some();
-            applied.has_removed_trouble |= !was_suspended && self.is_trouble(vote.verdict);
+            applied.has_removed_trouble |= !was_suspended && is_trouble;
+            applied.has_added_trouble |= is_fresh && until_ms.is_none() && is_trouble;
             self.set_counted(at, is_fresh && until_ms.is_none());
             if is_fresh {
                 times.extend([expires_ms, until_ms]);
@@ -195,6 +252,9 @@ impl<S: Scenario> Object<S> {
             }
         }
         let mut all = self.exclusions.take().unwrap_or_default();
+        all.from_before_mute.extend(newly_muted);
+        all.from_before_mute
+            .retain(|agent_id| suspended.contains(agent_id) || self.incident.is_some());
         all.suspended = suspended;
         all.withdrawals.retain(|agent_id, (withdrawal, order)| {
             let vote = self.votes.find(agent_id).map(|at| self.votes.head(at));
@@ -209,8 +269,7 @@ impl<S: Scenario> Object<S> {
             .flatten()
             .min()
             .filter(|ms| *ms < i64::MAX);
-        self.exclusions =
-            Some(all).filter(|all| !all.suspended.is_empty() || !all.withdrawals.is_empty());
+        self.exclusions = Some(all).filter(|all| !all.is_empty());
         applied
     }
 
@@ -254,11 +313,12 @@ impl<S: Scenario> Object<S> {
     }
 
     /// Keeps the stored vote of an agent from ever counting again, and removes its checks.
+    #[cold]
     pub(crate) fn discard_vote(&mut self, agent_id: &str) {
         if let Ok(at) = self.votes.find(agent_id) {
             self.set_counted(at, false);
             self.remove_checks_of(agent_id);
-            self.release(agent_id);
+            self.end_suspension(agent_id);
         }
     }
 

@@ -26,15 +26,15 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         if !object.may_exclude(mutes) {
             return Effects::default();
         }
-        let freshness_ms = self.processor.scenario.freshness_ms();
         let excluded_before = self.change.map(|_| object.excluded_agents());
-        let applied = object.apply_exclusions(mutes, freshness_ms, self.now_ms);
+        let applied = object.apply_exclusions(mutes, &self.processor.lifetimes, self.now_ms);
         if let Some(before) = excluded_before {
             self.note_mutes(object, &before);
         }
         Effects {
             has_excluded_trouble: applied.has_removed_trouble,
             has_trouble_ended: applied.has_removed_trouble,
+            is_new_problem: applied.has_added_trouble,
             // A mute reaches an object like a timer, but the state must name the operator as the cause.
             is_by_operator: applied.has_changed && cause == Cause::Expiry,
             next_ms: applied.next_ms,

@@ -14,9 +14,10 @@ use streams::{
 use super::new_rules::is_outdated;
 use crate::{
     agents::changes::{Change, Suppressions},
-    object::{Explanation, Object},
+    object::Object,
     scenario::Scenario,
     update::{Effects, ObjectUpdate, ScenarioProcessor, changes::ObjectKey},
+    verdict::explanation::Explanation,
 };
 
 impl<S: Scenario> ScenarioProcessor<S> {
@@ -87,7 +88,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         let times = object.timer_ms.zip(self.forgets_at_ms(object, now_ms));
         let is_neglected = self.watches_idle_objects()
             && times.is_none_or(|(timer_ms, forgets_ms)| timer_ms > forgets_ms)
-            && object.idle_since_ms(self.scenario.freshness_ms()).is_some()
+            && object.idle_since_ms(&self.lifetimes).is_some()
             && self.is_neglected(&row_of(object), context.clock.now_ms);
         // An object that is ahead of the timers would seem to lack the mutes that have expired in between.
         let may_lack_change = !context.clock.awaits_copies() || self.partition.has_unknown_change();
@@ -173,7 +174,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             object_id = self.object_id(),
             "the scenario has panicked at a timer; the object keeps its verdict until its next report or expiry"
         );
-        let expiry_ms = object.first_expiry_ms(self.processor.scenario.freshness_ms());
+        let expiry_ms = object.first_expiry_ms(&self.processor.lifetimes);
         let over_ms = object.incident.as_ref().and_then(|open| open.over_ms);
         let times = [
             expiry_ms,

@@ -133,7 +133,7 @@ impl Census {
         let is_uncontested = is_only_voter && object.is_normal();
         let long_ago_ms = self.at_ms.saturating_sub(freshness_ms.min(MAX_LEAD_MS));
         for (position, vote) in object.votes.iter().enumerate() {
-            let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
+            let agent_id = vote.agent_id();
             let is_muted = object
                 .exclusions
                 .as_ref()

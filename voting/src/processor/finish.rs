@@ -1,16 +1,17 @@
 //! Completes the change of an object, whether a report, a command or a timer has caused it.
 //!
-//! [`ObjectUpdate::finish`] lists the steps. The step of a feature is in that feature's file, such as `expiry.rs`, `mutes.rs` or
-//! `incidents.rs`, and returns its [`Effects`].
+//! [`ObjectUpdate::finish`] lists the steps. Each step is in the folder of the question that it answers, and
+//! returns its [`Effects`].
 
 use common::schema::Cause;
 
 use super::view::{self, FreshVotes};
 use crate::{
     incidents::{ends_silent_incident, evidence},
-    object::{Explanation, Object},
+    object::Object,
     scenario::Scenario,
     update::{Effects, ObjectUpdate},
+    verdict::explanation::Explanation,
 };
 
 impl<S: Scenario> ObjectUpdate<'_, S> {
@@ -40,22 +41,28 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         found.add(self.apply_mutes(object, cause));
         // The report or a mute may have removed the last vote that a grace period waits for.
         found.add(self.end_grace(object));
+        found.add(self.follow_dismissal(object, found));
         let has_changed = has_state && self.decide(object, cause, found);
         found.add(self.follow_incident(object, cause, found, has_changed || is_due));
         self.measure_incident(object, has_changed);
         if has_changed {
             self.publish(object);
         }
+        if found.has_closed_incident {
+            self.remove_closed_incident(object);
+        }
         self.schedule_timer(object, found, is_due);
+        if !self.stores_paces {
+            object.remove_new_sections();
+        }
     }
 
-    /// Asks the scenario for its verdict, unless an operator has overridden it. Returns `true` if the object has a new
+    /// Finds [the verdict](Object::conclude). Returns `true` if the object has a new
     /// state, which must be published. The new state is added to the object's history.
     #[inline(always)]
     pub(crate) fn decide(&mut self, object: &mut Object<S>, cause: Cause, found: &Effects) -> bool {
         if object.override_.is_some() {
             self.store_hold(object);
-            self.end_outdated_dismissal(object);
         }
         let scenario = self.processor.judge();
         let must_publish =

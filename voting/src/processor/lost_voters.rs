@@ -13,6 +13,9 @@ const LISTED_FOR_MS: i64 = 24 * 3_600_000;
 /// Maximum number of objects, and of agents, that are named.
 const MAX_NAMED: usize = 5;
 
+/// Maximum length of [`LostVoters::dropped`]. The objects of further groups count as lost.
+const MAX_GROUPS: usize = 100;
+
 /// How many voters an object needs, and who may be silent.
 #[derive(Debug, Clone, Default)]
 pub struct VoterRules {
@@ -33,6 +36,9 @@ pub struct LostVoters {
     pub latest: BTreeSet<(i64, String)>,
     /// Some of the agents that have stopped, each with the time of the latest loss that it has caused.
     pub agents: BTreeMap<String, i64>,
+    /// The objects that all their voters have dropped, by these voters. They are not in the other fields.
+    #[serde(default)]
+    dropped: Vec<(BTreeSet<String>, Self)>,
 }
 
 impl LostVoters {
@@ -44,22 +50,49 @@ impl LostVoters {
         rules: &VoterRules,
         now_ms: i64,
     ) {
-        let Some((at_ms, agent_ids)) = loss(object, rules, now_ms) else {
+        let Some(loss) = loss(object, rules, now_ms) else {
             return;
         };
         let object_id = String::from_utf8_lossy(key);
-        self.merge(Self {
+        let named = || loss.agent_ids.iter().map(|id| shortened(id).to_owned());
+        let lost = Self {
             count: 1,
-            latest: [(at_ms, shortened(&hide_queries(&object_id)).to_owned())].into(),
-            agents: agent_ids
-                .into_iter()
-                .map(|id| (shortened(id).to_owned(), at_ms))
-                .collect(),
-        });
+            latest: [(loss.at_ms, shortened(&hide_queries(&object_id)).to_owned())].into(),
+            agents: named().map(|id| (id, loss.at_ms)).collect(),
+            dropped: Vec::new(),
+        };
+        match loss.is_of_all {
+            true => self.add_dropped(named().take(MAX_NAMED).collect(), lost),
+            false => self.merge(lost),
+        }
+    }
+
+    fn add_dropped(&mut self, voters: BTreeSet<String>, objects: Self) {
+        match self.dropped.iter().position(|(known, _)| *known == voters) {
+            Some(at) => self.dropped[at].1.merge(objects),
+            None if self.dropped.len() < MAX_GROUPS => self.dropped.push((voters, objects)),
+            None => self.merge(objects),
+        }
+    }
+
+    /// Leaves out the *retired* objects: those that all their voters have dropped, although each of them still `is_reporting` on
+    /// other objects.
+    #[must_use]
+    pub fn without_retired(&self, is_reporting: impl Fn(&str) -> bool) -> Self {
+        let mut lost = self.clone();
+        for (voters, objects) in std::mem::take(&mut lost.dropped) {
+            if !voters.iter().all(|agent_id| is_reporting(agent_id)) {
+                lost.merge(objects);
+            }
+        }
+        lost
     }
 
     /// Adds the objects of another partition.
     pub fn merge(&mut self, other: Self) {
+        for (voters, objects) in other.dropped {
+            self.add_dropped(voters, objects);
+        }
         self.count += other.count;
         self.latest.extend(other.latest);
         while self.latest.len() > MAX_NAMED {
@@ -83,20 +116,28 @@ impl LostVoters {
     }
 }
 
-/// When the object lost the voters that an alarm needs, and which agents have stopped. An object with an incident has messages
-/// of its own.
+/// An object has lost the voters that an alarm needs.
+struct Loss<'o> {
+    at_ms: i64,
+    /// The agents that have stopped last.
+    agent_ids: Vec<&'o str>,
+    /// Is no voter left?
+    is_of_all: bool,
+}
+
+/// An object with an incident has messages of its own, so it has no loss.
 fn loss<'o, S: Scenario>(
     object: &'o Object<S>,
     rules: &VoterRules,
     now_ms: i64,
-) -> Option<(i64, Vec<&'o str>)> {
+) -> Option<Loss<'o>> {
     if object.incident.is_some() || object.grace.is_some() || object.silence_in_force().is_some() {
         return None;
     }
     let mut remaining = 0;
     let mut stopped = Vec::new();
     for vote in object.votes.iter() {
-        let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
+        let agent_id = vote.agent_id();
         if object.is_set_aside(agent_id) || rules.mutes.until_ms(vote.agent, now_ms).is_some() {
             continue;
         }
@@ -114,15 +155,20 @@ fn loss<'o, S: Scenario>(
     // A transition is news again: a silence has ended, or the last voter reports trouble.
     let at_ms = lost_ms.max(object.current.as_ref()?.since_ms);
     let agent_ids = stopped.into_iter().map(|(_, agent_id)| agent_id);
-    (now_ms - at_ms < LISTED_FOR_MS).then(|| (at_ms, agent_ids.collect()))
+    (now_ms - at_ms < LISTED_FOR_MS).then(|| Loss {
+        at_ms,
+        agent_ids: agent_ids.collect(),
+        is_of_all: remaining == 0,
+    })
 }
 
 /// From when the agent of a steady, expired vote counts as having stopped.
 fn stopped_at_ms(vote: &StoredVote<'_>, agent_id: &str, rules: &VoterRules) -> Option<i64> {
-    let by_pace_ms = vote.pace.max_absence_ms().filter(|_| !vote.counted)?;
+    vote.pace.probing_interval_ms().filter(|_| !vote.counted)?;
+    let by_pace_ms = vote.pace.max_absence_ms()?;
     let allowed_ms = rules.max_absence_ms.get(agent_id).copied().unwrap_or(0);
     Some(
         vote.observed_at_ms
-            .saturating_add(by_pace_ms.max(allowed_ms)),
+            .saturating_add(vote.pace.delay_ms() + by_pace_ms.max(allowed_ms)),
     )
 }

@@ -108,11 +108,11 @@ pub(super) fn adopt_notes<S: Scenario>(object: &mut Object<S>, state: &ObjectSta
         }))
     });
     let open = state.incident.clone().filter(|one| !one.is_over(now_ms));
-    if open.is_none() {
+    let is_over = state.incident.is_some() && open.is_none();
+    if is_over {
         object.end_dismissal();
     }
     let acknowledgement = state.acknowledgement.clone();
-    let is_over = state.incident.is_some() && open.is_none();
     object.acknowledgement = acknowledgement
         .filter(|one| !is_over && lasts_beyond(now_ms, one.expires_at_ms))
         .map(Box::new);

@@ -135,7 +135,9 @@ fn adopt_votes<S: Scenario>(object: &mut Object<S>, state: &ObjectState) {
         .is_some_and(|hold| hold.verdict.is_some());
     if was_held && state.basis != Basis::Override && state.severity <= Some(Severity::Normal) {
         // Only a release can have led to this state.
-        object.release_alarm(None, state.verdict_since_ms.unwrap_or(state.since_ms));
+        let at_ms = state.verdict_since_ms.unwrap_or(state.since_ms);
+        // The state has the votes that were left.
+        object.dismiss(None, at_ms, |_| true);
     }
     object.evidence = state.evidence.clone().filter(|_| !is_normal).map(Box::new);
     for vote in &state.votes {

@@ -11,6 +11,7 @@ use crate::{
     object::{Object, verdict_at, verdict_name, verdict_of_row},
     scenario::{Scenario, VoteOf, judge::Judge},
     update::Codecs,
+    votes::Lifetimes,
 };
 
 /// Maximum number of expiries that are tried to find the end of a verdict.
@@ -130,10 +131,10 @@ fn votes_end_ms<S: Scenario>(
 
 /// Applies the next expiry of an object, and returns its time.
 fn expire_next<S: Scenario>(object: &mut Object<S>, scenario: Judge<'_, S>) -> Option<i64> {
-    let freshness_ms = scenario.freshness_ms();
-    let at_ms = object.first_expiry_ms(freshness_ms)?;
-    object.expire(freshness_ms, at_ms);
-    object.expire_checks(freshness_ms, at_ms);
+    let lifetimes = &Lifetimes::new(scenario.freshness_ms(), scenario.is_freshness_a_limit());
+    let at_ms = object.first_expiry_ms(lifetimes)?;
+    object.expire(lifetimes, at_ms);
+    object.expire_checks(lifetimes, at_ms);
     object.end_grace(at_ms);
     object.decide(scenario, Cause::Expiry, at_ms, false);
     Some(at_ms)

@@ -19,12 +19,13 @@ use streams::{
 use crate::{
     incidents::evidence::{self, KindTally},
     object::{
-        CurrentState, Explanation, Object, OverrideRow, StoredObject, VoteOutcome, class_of_row,
-        has_incident, history::TransitionHistory, is_overridden, split_class, verdict_at,
-        verdict_index, verdict_name, verdict_of_row,
+        CurrentState, Object, OverrideRow, StoredObject, class_of_row, has_incident,
+        history::TransitionHistory, is_overridden, split_class, verdict_at, verdict_index,
+        verdict_name, verdict_of_row,
     },
     scenario::{Scenario, VoteOf, VoteValue, judge::Judge},
     update::Codecs,
+    verdict::explanation::Explanation,
     votes::{Measurement, Opinion, StoredValue, first_report::TroubleThreshold},
 };
 
@@ -68,6 +69,7 @@ fields! { |id, current, object, explanation, votes|
     unit: Some(S::unit()).filter(|unit| *unit != PER_SECOND),
     kept_until_ms: explanation.kept_until_ms,
     fields: explanation.fields.as_ref(),
+    reason: explanation.reason,
 }
 
 /// The state of the object in a stored row at the time `now_ms`; `None` before the first decision. A published state has the
@@ -219,7 +221,12 @@ pub fn alarm<S: Scenario>(
     };
     let has_alarm = is_alarm(current.verdict);
     let judge = codecs.judge(scenario);
-    let voted = object.vote(judge, now_ms).parts().0.map(verdict_index);
+    let voted = object
+        .ruling(judge, now_ms)
+        .decision
+        .parts()
+        .0
+        .map(verdict_index);
     let is_overruled = current.basis == Basis::Override
         && !has_alarm
         && is_alarm(voted)
@@ -443,9 +450,7 @@ fn try_vote<S: Scenario>(
     vote: &Opinion<'_, VoteOf<S>>,
     now_ms: i64,
 ) {
-    if let VoteOutcome::Newer(position) = object.check(vote) {
-        object.apply(position, vote, scenario.freshness_ms(), now_ms, &[]);
-    }
+    object.put_counted(vote, &[]);
     object.decide(Judge::without_reports(scenario), Cause::Vote, now_ms, false);
 }
 

@@ -18,34 +18,73 @@
 
 use std::{marker::PhantomData, ops::Deref, time::Duration};
 
+use clap::{ArgMatches, Args, Command, FromArgMatches};
 use smallvec::SmallVec;
 
 pub use super::{edges::EdgeRules, k_of_n::KOfN};
 use common::schema::{Verdict, VoteValue as _};
 
-use crate::votes::{AnyTally, Decision, Opinion, Tally};
+use crate::votes::{AnyTally, Decision, Opinion, Tally, validity::DEFAULT_FRESHNESS_MS};
 
-/// The rules of a majority vote.
-#[derive(Debug, Clone, clap::Args)]
+/// The rules of a majority vote, with the flags `--freshness`, `--quorum` and `--weight`.
+#[derive(Debug, Clone)]
+pub struct Rules {
+    /// How long a report counts, unless it says so itself, or its agent renews it steadily.
+    pub freshness: Duration,
+    /// Minimum number of fresh votes for a verdict. With 0, an object without votes is normal, so silence ends an alarm.
+    pub quorum: u32,
+    /// The weight of each agent that does not have the weight 1.
+    pub weight: Vec<(String, u32)>,
+}
+
+// The freshness has no default here. With one, neither a settings file nor the archived flags would show whether the user has set it.
+#[derive(clap::Args)]
 #[command(next_help_heading = "Vote")]
 #[group(skip)]
-pub struct Rules {
-    /// How long a report counts, unless it says so itself; a steadily repeated vote expires after three missed repeats
-    #[arg(long, env = "FRESHNESS", value_name = "DURATION", default_value = "60s", value_parser = common::process::time::parse_duration)]
-    pub freshness: Duration,
+struct Flags {
+    /// The age at which a report stops counting, unless it has valid_until_ms. Default: 60s, but a steady agent's status then
+    /// counts for three of its intervals, even if that is longer
+    #[arg(long, env = "FRESHNESS", value_name = "DURATION", value_parser = common::process::time::parse_duration)]
+    freshness: Option<Duration>,
     /// Minimum number of fresh votes for a verdict; with fewer, the state is UNDETERMINED. With 0, an object without votes
     /// is normal, so silence ends an alarm
     #[arg(long, env = "QUORUM", value_name = "VOTES", default_value_t = 2)]
-    pub quorum: u32,
+    quorum: u32,
     /// Weight of an agent's vote, from its next report on (default 1); repeatable
     #[arg(long, env = "WEIGHT", value_name = "AGENT=N", value_delimiter = ',', value_parser = parse_weight)]
-    pub weight: Vec<(String, u32)>,
+    weight: Vec<(String, u32)>,
+}
+
+impl Args for Rules {
+    fn augment_args(command: Command) -> Command {
+        Flags::augment_args(command)
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Flags::augment_args_for_update(command)
+    }
+}
+
+impl FromArgMatches for Rules {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let flags = Flags::from_arg_matches(matches)?;
+        Ok(Self {
+            freshness: flags.freshness.unwrap_or(Self::default().freshness),
+            quorum: flags.quorum,
+            weight: flags.weight,
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
 }
 
 impl Default for Rules {
     fn default() -> Self {
         Self {
-            freshness: Duration::from_secs(60),
+            freshness: Duration::from_millis(DEFAULT_FRESHNESS_MS.unsigned_abs()),
             quorum: 2,
             weight: Vec::new(),
         }

@@ -17,7 +17,6 @@ pub struct Case<'c, S: Scenario> {
     pub previous: Option<Previous<S::Verdict>>,
     /// The current time, in ms since 1970.
     pub now_ms: i64,
-    pub(crate) freshness_ms: i64,
     pub(crate) votes: &'c Votes,
     pub(crate) checks: Option<&'c Checks>,
     /// Does a fresh vote report trouble? A row does not store [`Scenario::trouble_from`], so this may ignore it.
@@ -148,11 +147,7 @@ impl<'c, S: Scenario> Case<'c, S> {
     }
 
     fn fresh_votes(&self) -> impl Iterator<Item = StoredVote<'c>> + use<'c, S> {
-        let checks = self.checks;
-        let now_ms = self.now_ms;
-        let freshness_ms = self.freshness_ms;
-        let all = self.votes.iter();
-        all.filter(move |vote| is_fresh(vote, checks, now_ms, freshness_ms))
+        self.votes.iter().filter(|vote| vote.counted)
     }
 }
 
@@ -160,35 +155,24 @@ fn checks_of<'c>(checks: Option<&'c Checks>, vote: &StoredVote<'_>) -> Option<&'
     checks?.of(vote.agent)
 }
 
-/// After a restart with a shorter freshness, a vote can still be marked as counted although it has expired. The vote of an agent
-/// with checks expires with these checks instead.
-#[inline]
-fn is_fresh(
-    vote: &StoredVote<'_>,
-    checks: Option<&Checks>,
-    now_ms: i64,
-    freshness_ms: i64,
-) -> bool {
-    if !vote.counted {
-        return false;
-    }
-    vote.expiry_ms(freshness_ms) > now_ms || checks_of(checks, vote).is_some()
-}
-
 impl<S: Scenario<Tally = Histogram>> Case<'_, S> {
     /// The weighted mean of all fresh votes. The value of each vote decreases evenly, and reaches 0 after the
-    /// freshness of votes. Returns 0 without votes.
+    /// freshness of votes, from when on the vote is left out. Returns 0 without votes.
     #[must_use]
     pub fn fading_mean(&self) -> f64 {
+        let freshness_ms = self.judge.freshness_ms();
         let mut sum = 0.0;
         let mut all = 0.0;
         for vote in self.votes().filter(|vote| vote.weight > 0) {
             // The clock of an agent can be ahead.
             let age_ms = (self.now_ms - vote.observed_at_ms).max(0);
-            let left_ms = (self.freshness_ms - age_ms).max(0);
+            let left_ms = freshness_ms - age_ms;
+            if left_ms <= 0 {
+                continue;
+            }
             // Divide only once, at the end. This keeps rounding errors small.
             sum += vote.value * f64::from(vote.weight) * left_ms as f64;
-            all += f64::from(vote.weight) * self.freshness_ms as f64;
+            all += f64::from(vote.weight) * freshness_ms as f64;
         }
         if all == 0.0 {
             0.0

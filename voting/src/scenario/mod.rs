@@ -282,8 +282,15 @@ pub trait Scenario: Sized + Send + Sync + 'static {
         schema::PER_SECOND
     }
 
-    /// How long a vote counts after its observation, in ms. One that its agent has repeated steadily can expire earlier.
+    /// How long a report counts after its observation, in ms. A status that its agent renews steadily counts until it is overdue
+    /// instead.
     fn freshness_ms(&self) -> i64;
+
+    /// Does even a steady status expire when it is as old as the freshness? By default, it does unless the freshness is the usual
+    /// minute. If the user sets `--freshness`, it always does.
+    fn is_freshness_a_limit(&self) -> bool {
+        self.freshness_ms() != crate::votes::validity::DEFAULT_FRESHNESS_MS
+    }
 
     /// Decides the state from the fresh votes. A scenario with neither this nor [`Self::decide_case`] does not build.
     fn decide(&self, _tally: &Self::Tally) -> Decision<Self::Verdict> {

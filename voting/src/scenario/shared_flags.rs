@@ -14,6 +14,7 @@ use super::{Scenario, VoteOf, majority::EdgeRules};
 pub struct SharedFlags {
     /// Flags that the scenario does not define have their defaults.
     rules: EdgeRules,
+    has_freshness: bool,
 }
 
 impl SharedFlags {
@@ -39,6 +40,12 @@ impl SharedFlags {
         agents.map(|id| (id.clone(), rules.weight_of(id))).collect()
     }
 
+    /// Has the user set `--freshness`, or has the scenario given it a default of its own?
+    #[must_use]
+    pub fn has_freshness(&self) -> bool {
+        self.has_freshness
+    }
+
     /// The value of `--quorum`, if the scenario has that flag, and it has a value.
     #[must_use]
     pub fn quorum(&self) -> Option<u32> {
@@ -49,7 +56,11 @@ impl SharedFlags {
 impl FromArgMatches for SharedFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let rules = EdgeRules::from_arg_matches(matches)?;
-        Ok(Self { rules })
+        let has_freshness = matches.try_contains_id("freshness").unwrap_or(false);
+        Ok(Self {
+            rules,
+            has_freshness,
+        })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

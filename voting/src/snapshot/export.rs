@@ -71,6 +71,10 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
         evidence,
         incident,
         history: stored_history.map(|all| history(&all, names)).transpose()?,
+        from_before_mute: exclusions
+            .as_ref()
+            .map(|all| all.from_before_mute.clone())
+            .unwrap_or_default(),
         exclusions,
         grace: stored_grace.map(|stored| grace(&stored, names)),
         copy_expiry_ms: copies.as_ref().map(|known| known.expiry_ms),
@@ -78,7 +82,11 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
         event_alarm,
         early_reports,
         held_verdict: hold.verdict.map(|index| name(index, &names.verdicts)),
-        release: hold.release,
+        release: hold.dismissal,
+        expired_statuses: checks
+            .as_ref()
+            .map(|all| all.expired.clone())
+            .unwrap_or_default(),
         trouble_lasted_ms: checks.and_then(|checks| checks.trouble_lasted_ms),
         votes,
     })
@@ -147,6 +155,7 @@ fn check(check: &Check, names: &Vocabulary) -> ExportedCheck {
         report: ExportedRecord::of(&check.report).ok(),
         events: check.events.clone(),
         window: check.window().cloned(),
+        pace: check.pace,
     }
 }
 

@@ -179,13 +179,19 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
         let held = exported.held_verdict.map(|name| self.verdict(&name));
         let hold = AlarmHold {
             verdict: held.transpose()?.flatten(),
-            release: exported.release,
+            dismissal: exported.release,
         };
         object.hold = (hold != AlarmHold::default()).then(|| Box::new(hold));
         object.grace = exported.grace.map(|grace| Box::new(self.grace(grace)));
         for vote in &exported.votes {
             self.add_vote(&mut object, vote)
                 .with_context(|| format!("agent {}", vote.agent_id))?;
+        }
+        if !exported.expired_statuses.is_empty() {
+            object.checks.get_or_insert_default().expired = exported.expired_statuses;
+        }
+        if let Some(all) = &mut object.exclusions {
+            all.from_before_mute = exported.from_before_mute;
         }
         if let Some(checks) = &mut object.checks {
             checks.trouble_lasted_ms = exported.trouble_lasted_ms;
@@ -333,6 +339,7 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             began_at_ms: check.began_at_ms,
             validity: check.validity,
             recurrence: check.recurrence,
+            pace: check.pace,
             report: report.map_or(Ok(Vec::new()), |report| self.schemas.value(report))?,
             events: check.events.clone().map(|mut events| {
                 events.set_window(check.window.clone());

@@ -1,6 +1,6 @@
 //! An object in an export file. Times are in ms since 1970.
 
-use std::num::NonZeroI64;
+use std::{collections::BTreeSet, num::NonZeroI64};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use common::{
@@ -14,12 +14,12 @@ use crate::{
     object::{
         early::EarlyReports,
         history::HistoryCommand,
-        parts::{AlarmRelease, CopyWays, EventAlarm, Exclusions},
+        parts::{CopyWays, Dismissal, EventAlarm, Exclusions},
     },
     silences::SilenceSchedule,
     votes::{
-        VotePace,
-        checks::{Events, Recurrence, Validity, Window},
+        Pace, Validity,
+        checks::{Events, ExpiredStatuses, Recurrence, Window},
     },
 };
 
@@ -62,7 +62,11 @@ pub struct ExportedObject {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) held_verdict: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) release: Option<AlarmRelease>,
+    pub(super) release: Option<Dismissal>,
+    #[serde(default, skip_serializing_if = "ExpiredStatuses::is_empty")]
+    pub(super) expired_statuses: ExpiredStatuses,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) from_before_mute: BTreeSet<String>,
     pub(super) votes: Vec<ExportedVote>,
 }
 
@@ -185,8 +189,8 @@ pub(super) struct ExportedVote {
     pub(super) observed_at_ms: i64,
     pub(super) sequence: i64,
     pub(super) counted: bool,
-    #[serde(default, skip_serializing_if = "VotePace::is_none")]
-    pub(super) pace: VotePace,
+    #[serde(default, skip_serializing_if = "Pace::is_none")]
+    pub(super) pace: Pace,
     /// `None` if the vote was recovered from the states topic.
     pub(super) report: Option<ExportedRecord>,
     /// Set for the agent that has reported the present trouble first.
@@ -215,6 +219,8 @@ pub(super) struct ExportedCheck {
     pub(super) events: Option<Box<Events>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) window: Option<Window>,
+    #[serde(default, skip_serializing_if = "Pace::is_none")]
+    pub(super) pace: Pace,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

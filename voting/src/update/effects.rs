@@ -1,6 +1,6 @@
-//! What the steps of an update find out about an object. Each step returns its own findings, and `finish` adds them up.
+//! What must follow from the steps of an update. Each step returns its own effects, and `finish` adds them up.
 
-/// What must follow from a change of an object. The default is that nothing was found.
+/// By default, nothing follows.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Effects {
     /// Must the state be published even if the verdict stays, for example because a silence has expired?
@@ -15,6 +15,10 @@ pub(crate) struct Effects {
     pub(crate) has_trouble_ended: bool,
     /// Has a mute or a withdrawal just removed a vote for trouble?
     pub(crate) has_excluded_trouble: bool,
+    /// Has a check just begun to report a problem?
+    pub(crate) is_new_problem: bool,
+    /// Has a dismissal closed the incident? The state is published with it, and then it is removed.
+    pub(crate) has_closed_incident: bool,
     /// Has a new outage begun, although the verdict may be the same?
     pub(crate) is_new_outage: bool,
     /// Did the object have a fresh vote or an incident until now? Then its idle time starts now at the earliest.
@@ -33,7 +37,7 @@ impl Effects {
         }
     }
 
-    /// Adds the findings of another step. Of two times, the earlier one counts.
+    /// Adds the effects of another step. Of two times, the earlier one counts.
     #[inline(always)]
     pub(crate) fn add(&mut self, other: Self) {
         self.must_publish |= other.must_publish;
@@ -42,6 +46,8 @@ impl Effects {
         self.is_excluded_report |= other.is_excluded_report;
         self.has_trouble_ended |= other.has_trouble_ended;
         self.has_excluded_trouble |= other.has_excluded_trouble;
+        self.is_new_problem |= other.is_new_problem;
+        self.has_closed_incident |= other.has_closed_incident;
         self.is_new_outage |= other.is_new_outage;
         self.was_active |= other.was_active;
         if let Some(other_ms) = other.next_ms {
@@ -55,6 +61,8 @@ impl Effects {
         Self {
             has_trouble_ended: self.has_trouble_ended,
             has_excluded_trouble: self.has_excluded_trouble,
+            has_closed_incident: self.has_closed_incident,
+            must_publish: self.has_closed_incident,
             ..Self::default()
         }
     }

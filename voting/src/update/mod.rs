@@ -1,6 +1,6 @@
 //! What each step of a change of an object works with: the processor's settings, the time, and the task's outputs.
 
-use common::schema::IncidentAction;
+use common::schema::{Capability, IncidentAction};
 use streams::task::{
     Original, clock::LogClock, epoch::Outputs, objects::Objects, processor::Context, timers::Timers,
 };
@@ -37,6 +37,8 @@ pub(crate) struct ObjectUpdate<'a, S: Scenario> {
     pub(crate) change: Option<&'a Change<'a>>,
     /// Set if the change is a copied report, or a timer that is due before that.
     pub(crate) original: Option<Original>,
+    /// Can all running instances read the parts of a row that [`Capability::Paces`] has added?
+    pub(crate) stores_paces: bool,
     pub(crate) clock: &'a LogClock,
     pub(crate) timers: &'a mut Timers,
     pub(crate) outputs: &'a mut Outputs,
@@ -59,6 +61,7 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             first_action: None,
             change: None,
             original: context.original,
+            stores_paces: context.all_have(Capability::Paces),
             clock: context.clock,
             timers: &mut *context.timers,
             outputs: &mut *context.outputs,

@@ -2,18 +2,16 @@
 
 use std::{cell::Cell, collections::BTreeMap, sync::Arc};
 
-use common::schema::incident::CALM_FOR_MS;
+use common::{process::panics, schema::incident::CALM_FOR_MS};
 use streams::task::rules_id::RulesId;
 
 use super::{Codecs, partition};
 use crate::{
     agents::{activity::AgentActivity, late::LateReports, signatures::Keyring},
-    scenario::{Scenario, judge::Judge},
-    votes::first_report::TroubleThreshold,
+    object::Object,
+    scenario::{Scenario, SharedFlags, judge::Judge},
+    votes::{Lifetimes, first_report::TroubleThreshold},
 };
-
-/// By default, a report counts for at most a week, whatever it says; in ms.
-const MAX_VALIDITY_MS: i64 = 7 * 86_400_000;
 
 /// Processes the objects of one task.
 pub struct ScenarioProcessor<S: Scenario> {
@@ -22,13 +20,14 @@ pub struct ScenarioProcessor<S: Scenario> {
     /// The encoders and decoders of its records.
     pub codecs: Arc<Codecs<S>>,
     pub(crate) max_skew_ms: i64,
-    /// A report counts for at most this time, in ms.
-    pub(crate) max_validity_ms: i64,
+    pub(crate) lifetimes: Lifetimes,
+    /// Is an object without votes normal even during an alarm, as with `--quorum 0`? Then each problem report is a finding.
+    pub(crate) problems_are_findings: bool,
     /// An idle object is removed after this time, in ms.
     pub(crate) forget_after_ms: Option<i64>,
     pub(crate) rules: RulesId,
     /// From which number on a vote reports a problem.
-    pub threshold: TroubleThreshold,
+    pub(crate) threshold: TroubleThreshold,
     /// From `--weight`, by agent.
     pub(crate) weights: BTreeMap<String, u32>,
     /// See [`set_new_rules`](streams::task::hooks::TaskProcessor::set_new_rules).
@@ -44,9 +43,6 @@ pub struct ScenarioProcessor<S: Scenario> {
     pub(crate) activity: Option<Arc<AgentActivity>>,
     /// Set if all records need signatures.
     pub(crate) keys: Option<Arc<Keyring>>,
-    /// Can a report be too old for its object, although it is its agent's newest? That needs `keys` or held verdicts. One flag
-    /// for both saves each report a test.
-    pub checks_report_age: bool,
     /// Without `keys`, these say whether commands need signatures.
     pub(crate) command_keys: Arc<Keyring>,
     /// Set by a replay for a record that the service has refused.
@@ -59,10 +55,13 @@ impl<S: Scenario> ScenarioProcessor<S> {
     pub fn new(scenario: Arc<S>, codecs: Arc<Codecs<S>>, max_skew_ms: i64) -> Self {
         Self {
             forget_after_ms: scenario.forget_after_ms(),
-            max_validity_ms: MAX_VALIDITY_MS,
+            lifetimes: Lifetimes::new(scenario.freshness_ms(), scenario.is_freshness_a_limit()),
+            problems_are_findings: panics::catch(|| {
+                Object::is_absence_normal(Judge::without_reports(&*scenario))
+            })
+            .unwrap_or(false),
             rules: RulesId::default(),
             threshold: TroubleThreshold::new(scenario.trouble_from()),
-            checks_report_age: !scenario.held_verdicts().is_empty(),
             weights: BTreeMap::new(),
             new_rules_ms: None,
             scenario,
@@ -85,10 +84,28 @@ impl<S: Scenario> ScenarioProcessor<S> {
         self.codecs.judge(&self.scenario)
     }
 
-    /// Sets the weights of agents. They apply to each vote that the scenario leaves at the weight 1.
+    /// Replaces the scenario, as a restart with other rules does. Call this before [`Self::with_flags`].
     #[must_use]
-    pub fn with_weights(mut self, weights: BTreeMap<String, u32>) -> Self {
-        self.weights = weights;
+    pub fn with_scenario(self, scenario: Arc<S>) -> Self {
+        let new = Self::new(scenario, Arc::clone(&self.codecs), self.max_skew_ms);
+        Self {
+            scenario: new.scenario,
+            threshold: new.threshold,
+            problems_are_findings: new.problems_are_findings,
+            lifetimes: new.lifetimes,
+            ..self
+        }
+        .with_max_validity(self.lifetimes.max_validity_ms)
+    }
+
+    /// Applies the flags that a scenario need not pass on: `--weight`, for each vote that it leaves at the weight 1, and whether
+    /// the user has set `--freshness`.
+    #[must_use]
+    pub fn with_flags(mut self, flags: &SharedFlags) -> Self {
+        self.weights = flags.weights();
+        if flags.has_freshness() {
+            self.lifetimes.limit_to_freshness();
+        }
         self
     }
 
@@ -102,7 +119,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
     /// Sets the longest time for which a report with `valid_until_ms` counts, in ms. The default is a week.
     #[must_use]
     pub fn with_max_validity(mut self, max_validity_ms: i64) -> Self {
-        self.max_validity_ms = max_validity_ms;
+        self.lifetimes.max_validity_ms = max_validity_ms;
         self
     }
 
@@ -131,7 +148,6 @@ impl<S: Scenario> ScenarioProcessor<S> {
     /// With `keys`, records count only if they are signed with one of them.
     #[must_use]
     pub fn with_signatures(mut self, keys: Option<Arc<Keyring>>) -> Self {
-        self.checks_report_age |= keys.is_some();
         self.keys = keys;
         self
     }

@@ -8,23 +8,24 @@
 
 use std::ops::Range;
 
-use common::schema::Basis;
+use common::schema::VerdictReason;
 use streams::task::{
     Original,
     clock::{LogClock, MAX_GAP_MS, remembered_until_ms},
 };
 
+use super::Ruling;
 use crate::{
     agents::mutes::Mutes,
     object::{
         Object, is_routine,
         parts::{AwaitedVote, GracePeriod},
-        report_for, seriousness, verdict_at,
+        report_for,
     },
-    scenario::{Case, Scenario, VoteOf, judge::Judge},
+    scenario::{Scenario, VoteOf, judge::Judge},
     votes::{
-        Decision, MAX_VOTES_BYTES, Opinion, StoredValue,
-        checks::{Check, Validity, grace_ms},
+        Decision, Lifetimes, MAX_VOTES_BYTES, Opinion, Pace, StoredValue, Validity, checks::Check,
+        validity::grace_ms,
     },
 };
 
@@ -51,10 +52,6 @@ impl GracePeriod {
     pub(crate) fn get(&self, agent_id: &str, check_id: &str) -> Option<&Check> {
         let key = (agent_id.to_owned(), check_id.to_owned());
         Some(&self.awaited.get(&key)?.check)
-    }
-
-    pub(crate) fn awaits_trouble(&self) -> bool {
-        self.awaited.values().any(|vote| vote.check.is_trouble)
     }
 
     pub(crate) fn awaits_muted(&self, mutes: &Mutes, now_ms: i64) -> bool {
@@ -106,11 +103,11 @@ impl Interruption {
     }
 
     /// Until when a vote is awaited: afterwards, its agent gets as much time as the vote was valid for.
-    fn until_ms(&self, check: &Check, freshness_ms: i64) -> i64 {
+    fn until_ms(&self, check: &Check, lifetimes: &Lifetimes) -> i64 {
         let valid_ms = match check.validity {
             Validity::EndsAt(end_ms) => grace_ms(check.observed_at_ms, end_ms),
             _ => check
-                .expiry_ms(freshness_ms)
+                .expiry_ms(lifetimes)
                 .saturating_sub(check.voted_at_ms()),
         };
         self.time
@@ -127,6 +124,7 @@ impl<S: Scenario> Object<S> {
     pub(crate) fn await_votes(
         &mut self,
         scenario: &S,
+        lifetimes: &Lifetimes,
         clock: &LogClock,
         original: Option<Original>,
         now_ms: i64,
@@ -137,36 +135,46 @@ impl<S: Scenario> Object<S> {
             all.extend(clock.copy_lag_at(now_ms).map(Interruption::of_copy_lag));
         }
         if !all.is_empty() {
-            self.await_votes_after(scenario, &all, now_ms);
+            self.await_votes_after(scenario, lifetimes, &all, now_ms);
         }
     }
 
     #[cold]
-    fn await_votes_after(&mut self, scenario: &S, all: &[Interruption], now_ms: i64) {
-        let freshness_ms = scenario.freshness_ms();
+    fn await_votes_after(
+        &mut self,
+        scenario: &S,
+        lifetimes: &Lifetimes,
+        all: &[Interruption],
+        now_ms: i64,
+    ) {
         let mut grace = self.grace.take().unwrap_or_default();
         // The interruption may go on, or another one may have cut the grace period short.
         let last = all.iter().max_by_key(|one| one.time.end);
         for vote in grace.awaited.values_mut() {
             if let Some(last) = last.filter(|last| last.time.end > vote.resumed_ms) {
                 vote.resumed_ms = last.time.end;
-                vote.until_ms = vote.until_ms.max(last.until_ms(&vote.check, freshness_ms));
+                vote.until_ms = vote.until_ms.max(last.until_ms(&vote.check, lifetimes));
             }
         }
         // If the decision depends on the time, votes lose their effect before they expire.
         let is_fading = scenario.decides_every_ms().is_some();
         let mut size = grace.bytes();
-        for (agent_id, check) in self.counted_checks(freshness_ms) {
+        for (agent_id, mut check) in self.counted_checks() {
+            // A row has no pace for an awaited vote, so it gets the end that follows from the pace.
+            if check.pace.max_absence_ms().is_some() {
+                check.validity = Validity::SilentAt(check.expiry_ms(lifetimes));
+            }
+            check.pace = Pace::NONE;
             // A routine verdict, such as a ban, gets no grace period: an alarm that ends too early hides trouble, but a
             // ban that ends too late blocks a client.
             if check.validity != Validity::Freshness && is_routine::<S>(check.vote) {
                 continue;
             }
-            let is_lost = is_fading || check.expiry_ms(freshness_ms) <= now_ms;
+            let is_lost = is_fading || check.expiry_ms(lifetimes) <= now_ms;
             let later = all
                 .iter()
                 .filter(|one| check.observed_at_ms < one.covers_ms);
-            let ends = later.map(|one| (one.until_ms(&check, freshness_ms), one.time.end));
+            let ends = later.map(|one| (one.until_ms(&check, lifetimes), one.time.end));
             let Some((until_ms, resumed_ms)) = ends.max() else {
                 continue;
             };
@@ -184,41 +192,6 @@ impl<S: Scenario> Object<S> {
             }
         }
         self.grace = Some(grace);
-    }
-
-    /// The checks of all agents whose vote counts, as they are awaited. A plain vote is a check without a name.
-    fn counted_checks(&self, freshness_ms: i64) -> Vec<(&str, Check)> {
-        let mut all = Vec::new();
-        for vote in self.votes.iter().filter(|vote| vote.counted) {
-            let agent_id = str::from_utf8(vote.agent).unwrap_or_default();
-            match self.checks.as_ref().and_then(|all| all.of(vote.agent)) {
-                None => {
-                    let report = report_for::<S>(&vote.report);
-                    let validity = match vote.pace.lifetime_ms(freshness_ms) < freshness_ms {
-                        true => Validity::SilentAt(vote.expiry_ms(freshness_ms)),
-                        false => Validity::Freshness,
-                    };
-                    all.push((
-                        agent_id,
-                        Check {
-                            report,
-                            validity,
-                            ..self.plain_check(&vote)
-                        },
-                    ));
-                }
-                Some(agent) => {
-                    for check in agent.checks() {
-                        let mut awaited = check.outline();
-                        if !check.overrules_report() {
-                            awaited.report = report_for::<S>(&[&check.report]);
-                        }
-                        all.push((agent_id, awaited));
-                    }
-                }
-            }
-        }
-        all
     }
 
     /// Call this when a report was stored. A report from the time of the outage does not end the wait, because the
@@ -261,25 +234,36 @@ impl<S: Scenario> Object<S> {
         has_trouble_ended
     }
 
-    /// The present decision, if it stays although the fresh votes decide for `fresh`.
+    /// Keeps the present decision, unless the awaited votes would make no difference.
+    #[inline(always)]
+    pub(super) fn keep_after_outage(
+        &self,
+        ruling: Ruling<S::Verdict>,
+        scenario: Judge<'_, S>,
+        now_ms: i64,
+    ) -> Ruling<S::Verdict> {
+        if self.grace.is_some()
+            && let Some(kept) = self.kept_decision(scenario, ruling.decision, now_ms)
+        {
+            return Ruling::new(kept, VerdictReason::KeptAfterOutage);
+        }
+        ruling
+    }
+
     #[cold]
-    pub(crate) fn kept_decision(
+    fn kept_decision(
         &self,
         scenario: Judge<'_, S>,
         fresh: Decision<S::Verdict>,
         now_ms: i64,
     ) -> Option<Decision<S::Verdict>> {
-        let grace = self.grace.as_ref()?;
-        let current = self.current.as_ref()?;
-        let present = match current.basis {
-            Basis::Votes => Decision::Verdict(verdict_at(current.verdict?)?),
-            Basis::Tie => Decision::Tie,
-            Basis::NoQuorum => Decision::NoQuorum,
-            _ => return None,
-        };
-        if present == fresh || grace.awaited.is_empty() {
-            return None;
-        }
+        let grace = self
+            .grace
+            .as_ref()
+            .filter(|grace| !grace.awaited.is_empty())?;
+        let present = self
+            .present_decision()
+            .filter(|present| *present != fresh)?;
         let awaited = grace
             .awaited
             .iter()
@@ -287,44 +271,19 @@ impl<S: Scenario> Object<S> {
         (self.decide_with(scenario, awaited, now_ms) != fresh).then_some(present)
     }
 
-    /// Decides as if these checks, each with its agent, had been repeated now.
-    pub(crate) fn decide_with<'c>(
-        &self,
-        scenario: Judge<'_, S>,
-        repeated: impl Iterator<Item = (&'c str, &'c Check)>,
-        now_ms: i64,
-    ) -> Decision<S::Verdict> {
-        let counted = self.counted_checks(scenario.freshness_ms());
-        let counted = counted
-            .iter()
-            .map(|(id, check)| (*id, check, check.voted_at_ms()));
-        let mut all = Vec::from_iter(counted);
-        for (agent_id, check) in repeated {
-            all.push((agent_id, check, now_ms));
-        }
-        // The most serious check of an agent comes last.
-        all.sort_by_cached_key(|(agent_id, check, at_ms)| {
-            (*agent_id, seriousness::<S>(check), *at_ms)
-        });
-        let mut imagined = Self::default();
-        for (agent_id, check, at_ms) in all {
-            let vote = Opinion::new("", agent_id, check.vote, at_ms).with_weight(check.weight);
-            imagined.put_vote(imagined.position_of(agent_id), &vote, true, &check.report);
-            if S::READS_REPORTS {
-                let checks = imagined.checks.get_or_insert_default();
-                let mut agent = checks.take(agent_id).unwrap_or_default();
-                agent.insert(check.clone());
-                checks.put(agent_id, agent);
-            }
-        }
-        let case = Case {
-            tally: &imagined.tally,
-            votes: &imagined.votes,
-            checks: imagined.checks.as_deref().or(self.checks.as_deref()),
-            has_trouble: !imagined.trouble.is_empty(),
-            ..self.case(scenario, now_ms)
-        };
-        self.decide_with_events(&case)
-            .unwrap_or_else(|| scenario.decide_case(&case))
+    /// Is a problem report of this check awaited?
+    pub(crate) fn awaits_problem_of(&self, agent_id: &str, check_id: &str) -> bool {
+        let awaited = self
+            .grace
+            .as_ref()
+            .and_then(|grace| grace.get(agent_id, check_id));
+        awaited.is_some_and(|check| check.is_trouble)
+    }
+
+    /// Is any problem report awaited?
+    pub(crate) fn awaits_problem(&self) -> bool {
+        self.grace
+            .as_ref()
+            .is_some_and(|grace| grace.awaited.values().any(|vote| vote.check.is_trouble))
     }
 }

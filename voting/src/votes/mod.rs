@@ -14,23 +14,20 @@ use streams::store::hash_index::to_u32;
 pub(crate) mod checks;
 pub mod first_report;
 mod opinion;
-mod pace;
+pub(crate) mod pace;
 pub(crate) mod packed;
 pub(crate) mod row_part;
+pub(crate) mod validity;
 mod value;
 
 pub use opinion::{AnyTally, Decision, Measurement, Opinion, Tally};
-pub(crate) use pace::VotePace;
+pub(crate) use pace::Pace;
+pub(crate) use validity::{Lifetimes, Validity};
 pub(crate) use value::StoredValue;
 
 /// Maximum size of all fresh reports about an object, in bytes. It ensures that the object's row and its published state,
 /// which has the votes too, fit into a Kafka record.
 pub(crate) const MAX_VOTES_BYTES: usize = LARGEST_RECORD_BYTES / 2;
-
-/// When a vote expires, in ms since 1970.
-pub(crate) fn expiry(observed_at_ms: i64, freshness_ms: i64) -> i64 {
-    observed_at_ms.saturating_add(freshness_ms)
-}
 
 /// Maximum length of the common prefix, in bytes.
 const MAX_PREFIX_BYTES: usize = 1_000;
@@ -60,16 +57,21 @@ pub(crate) struct StoredVote<'v> {
     /// Is the vote in the tally?
     pub(crate) counted: bool,
     /// The pace at which the agent repeats it.
-    pub(crate) pace: VotePace,
+    pub(crate) pace: Pace,
     /// The original report in two parts: the common prefix and the rest.
     pub(crate) report: [&'v [u8]; 2],
 }
 
-impl StoredVote<'_> {
+impl<'v> StoredVote<'v> {
+    /// Rows with other ids than UTF-8 are refused.
+    pub(crate) fn agent_id(&self) -> &'v str {
+        str::from_utf8(self.agent).unwrap_or_default()
+    }
+
     /// See [`VoteHead::expiry_ms`].
     #[inline(always)]
-    pub(crate) fn expiry_ms(&self, freshness_ms: i64) -> i64 {
-        expiry(self.observed_at_ms, self.pace.lifetime_ms(freshness_ms))
+    pub(crate) fn expiry_ms(&self, lifetimes: &Lifetimes) -> i64 {
+        lifetimes.expiry_ms(Validity::Freshness, self.pace, self.observed_at_ms)
     }
 
     /// Replaces the content of `out` by the original report.
@@ -95,8 +97,8 @@ impl StoredVote<'_> {
 impl VoteHead {
     /// When the vote expires, in ms since 1970, unless its agent has checks.
     #[inline(always)]
-    pub(crate) fn expiry_ms(&self, freshness_ms: i64) -> i64 {
-        expiry(self.observed_at_ms, self.pace.lifetime_ms(freshness_ms))
+    pub(crate) fn expiry_ms(&self, lifetimes: &Lifetimes) -> i64 {
+        lifetimes.expiry_ms(Validity::Freshness, self.pace, self.observed_at_ms)
     }
 
     /// What the vote has added to the tally; `None` if it does not count.
@@ -337,7 +339,7 @@ impl Votes {
         opinion: &Opinion<'_, V>,
         verdict: StoredValue,
         counted: bool,
-        pace: VotePace,
+        pace: Pace,
         report: &[u8],
     ) {
         let agent = opinion.agent_id.as_bytes();

@@ -127,6 +127,18 @@ impl<V: Verdict> Decision<V> {
         normal.map_or(Self::NoQuorum, |normal| Self::Verdict(*normal))
     }
 
+    /// The verdict, if it is an alarm.
+    pub(crate) fn alarm(self) -> Option<V> {
+        self.parts()
+            .0
+            .filter(|verdict| verdict.severity() != Severity::Normal)
+    }
+
+    /// Is it a normal verdict?
+    pub(crate) fn is_normal(self) -> bool {
+        matches!(self, Self::Verdict(verdict) if verdict.severity() == Severity::Normal)
+    }
+
     pub(crate) fn parts(self) -> (Option<V>, schema::Basis) {
         match self {
             Self::Verdict(verdict) => (Some(verdict), schema::Basis::Votes),

@@ -1,44 +1,69 @@
-//! The pace at which an agent repeats its vote about one object. This code is pure.
-//!
-//! An agent that keeps saying that an object is normal is a prober, so its absence means that it has stopped looking. Only
-//! normal votes teach a pace: a sensor that repeats a finding may rightly say nothing afterwards.
+//! Learns the pace at which an agent renews a status. This code is pure, and times are in ms since 1970.
 
 use serde::{Deserialize, Serialize};
 
-/// A steady vote expires when this many repeats are missing.
-const MISSED_REPEATS: u16 = 3;
-/// Shorter intervals count as this one, in s, so that no vote expires within a minute.
-const MIN_INTERVAL_S: u16 = 20;
-/// An agent with longer intervals is not steady; in s.
-const MAX_INTERVAL_S: u16 = 3_600;
-/// A probe that fails can take this long, in s, whatever the usual interval is.
-const MAX_PROBE_S: u16 = 300;
-/// A vote is steady after this many steps, which takes a minute and at least three repeats.
-const STEADY_STEPS: u16 = 15;
-const MAX_STEPS_AT_ONCE: u16 = 5;
+/// A steady status is overdue after this many intervals.
+const MISSED_REPEATS: i64 = 3;
+/// Shorter gaps count as this one, in s, so that no status is overdue within a minute.
+const MIN_INTERVAL_S: i64 = 20;
+/// An agent with longer gaps is not steady; in s.
+pub(crate) const MAX_INTERVAL_S: i64 = 3_600;
+/// A steady agent stays so after a gap of this length, in s. A failing probe or a shipper's batch can take that long.
+const TOLERATED_GAP_S: i64 = 300;
+/// An interval that is longer than the gaps shrinks by a second in each period of this length, in ms.
+const SHRINKS_EVERY_MS: i64 = 10_000;
+/// A status is steady after this many steps, which takes a minute and at least three repeats.
+const STEADY_STEPS: i64 = 15;
+const MAX_STEPS_AT_ONCE: i64 = 5;
 const STEP_MS: i64 = 4_000;
+/// The flag for a pace that only problem reports have taught.
+const OF_PROBLEMS: i64 = 1 << 16;
+const DELAY_SHIFT: u32 = 17;
 
-/// The lowest four bits have the steps, and the others the seconds by which the interval exceeds [`MIN_INTERVAL_S`]. Rows and
-/// exports contain this number.
+/// Rows and exports contain this number. From the lowest bit on, it has:
+///
+/// | bits | content |
+/// |---|---|
+/// | 4 | the steps |
+/// | 12 | the seconds by which the interval exceeds [`MIN_INTERVAL_S`] |
+/// | 1 | [`OF_PROBLEMS`] |
+/// | 31 | if the status is steady, the whole seconds between its own time and its arrival |
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct VotePace(pub(super) u16);
+pub(crate) struct Pace(pub(super) i64);
 
-impl VotePace {
-    /// Nothing is known, so the vote counts for the freshness.
+/// What a pace is learned from. Stored rows contain this type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Status {
+    pub(crate) observed_at_ms: i64,
+    pub(crate) is_problem: bool,
+}
+
+impl Pace {
+    /// Nothing is known, so the report counts for the freshness.
     pub(crate) const NONE: Self = Self(0);
 
-    fn new(interval_s: u16, steps: u16) -> Self {
+    fn new(interval_s: i64, steps: i64) -> Self {
         Self((interval_s - MIN_INTERVAL_S) << 4 | steps.min(STEADY_STEPS))
     }
 
-    #[inline(always)]
-    fn interval_s(self) -> u16 {
-        (self.0 >> 4) + MIN_INTERVAL_S
+    fn steady(interval_s: i64, is_of_problems: bool, delay_ms: i64) -> Self {
+        let delay_s = (delay_ms / 1_000).clamp(0, i32::MAX.into());
+        let flag = if is_of_problems { OF_PROBLEMS } else { 0 };
+        Self(Self::new(interval_s, STEADY_STEPS).0 | flag | delay_s << DELAY_SHIFT)
     }
 
     #[inline(always)]
-    fn steps(self) -> u16 {
+    fn interval_s(self) -> i64 {
+        (self.0 >> 4 & 0xfff) + MIN_INTERVAL_S
+    }
+
+    #[inline(always)]
+    fn steps(self) -> i64 {
         self.0 & STEADY_STEPS
+    }
+
+    fn is_of_problems(self) -> bool {
+        self.0 & OF_PROBLEMS != 0
     }
 
     #[inline(always)]
@@ -46,67 +71,89 @@ impl VotePace {
         *self == Self::NONE
     }
 
-    /// After how long an absence the agent has stopped repeating the vote, in ms. `None` unless the vote is steady.
+    /// How long after its own time a steady status has arrived, in ms.
+    #[inline(always)]
+    pub(crate) fn delay_ms(self) -> i64 {
+        (self.0 >> DELAY_SHIFT & i64::from(i32::MAX)) * 1_000
+    }
+
+    /// How long after its arrival the status is overdue, in ms. `None` unless it is steady.
     #[inline(always)]
     pub(crate) fn max_absence_ms(self) -> Option<i64> {
-        (self.steps() == STEADY_STEPS)
-            .then(|| i64::from(MISSED_REPEATS * self.interval_s()) * 1_000)
+        (self.steps() == STEADY_STEPS).then(|| MISSED_REPEATS * self.interval_s() * 1_000)
     }
 
-    /// How long the vote counts, in ms.
-    #[inline(always)]
-    pub(crate) fn lifetime_ms(self, freshness_ms: i64) -> i64 {
-        self.max_absence_ms()
-            .map_or(freshness_ms, |ms| ms.min(freshness_ms))
+    /// The interval of an agent that reports even while all is well, in ms. Only the absence of such an agent is a fault.
+    pub(crate) fn probing_interval_ms(self) -> Option<i64> {
+        (self.steps() == STEADY_STEPS && !self.is_of_problems()).then(|| self.interval_s() * 1_000)
     }
 
-    /// Does a report at `new_ms` leave the pace as it is, if it has the same vote as the one at `old_ms`? This is only a
-    /// shortcut for [`Self::after_repeat`] and [`Self::after_other_report`].
-    #[inline(always)]
-    pub(crate) fn is_confirmed_by(self, old_ms: i64, new_ms: i64) -> bool {
-        match self.steps() {
-            STEADY_STEPS => {
-                new_ms.wrapping_sub(old_ms).cast_unsigned() <= u64::from(self.interval_s()) * 1_000
-            }
-            _ => self.is_none() && new_ms / STEP_MS == old_ms / STEP_MS,
+    /// The part that fits into two bytes, which is all that release 0.10 reads.
+    pub(crate) fn short(self) -> Self {
+        match self.is_of_problems() {
+            true => Self::NONE,
+            false => Self(self.0 & 0xffff),
         }
     }
 
-    /// The pace after a normal vote at `new_ms` has replaced a normal vote from `old_ms`.
-    pub(crate) fn after_repeat(self, old_ms: i64, new_ms: i64) -> Self {
-        let Some(interval_s) = interval_s(old_ms, new_ms) else {
+    /// Does a report leave the pace as it is, if it has the same vote as the one from `old_ms`? This is only a shortcut for
+    /// [`Self::after`].
+    #[inline(always)]
+    pub(crate) fn is_confirmed_by(self, old_ms: i64, new_ms: i64, arrived_ms: i64) -> bool {
+        if self.is_none() {
+            return new_ms / STEP_MS == old_ms / STEP_MS;
+        }
+        self.0 & !OF_PROBLEMS == STEADY_STEPS
+            && new_ms.max(arrived_ms).wrapping_sub(old_ms) <= MIN_INTERVAL_S * 1_000
+            && arrived_ms.wrapping_sub(new_ms) < 1_000
+    }
+
+    /// The pace after `new` has arrived, and replaced `old`.
+    pub(crate) fn after(self, old: Status, new: Status, arrived_ms: i64) -> Self {
+        let delay_ms = arrived_ms.saturating_sub(new.observed_at_ms);
+        if let Some(interval_s) = self.next_interval_s(old, new, arrived_ms) {
+            return Self::steady(interval_s, self.is_of_problems(), delay_ms);
+        }
+        match self.learn(old, new) {
+            pace if pace.steps() < STEADY_STEPS => pace,
+            pace => Self::steady(pace.interval_s(), new.is_problem, delay_ms),
+        }
+    }
+
+    /// The interval of an agent that was steady, and stays so.
+    fn next_interval_s(self, old: Status, new: Status, arrived_ms: i64) -> Option<i64> {
+        // An agent that has repeated only its problem may rightly say nothing after the recovery.
+        if self.steps() < STEADY_STEPS || self.is_of_problems() && !new.is_problem {
+            return None;
+        }
+        let old_arrival_ms = old.observed_at_ms.saturating_add(self.delay_ms());
+        let gap_s =
+            gap_s(old.observed_at_ms, new.observed_at_ms)?.max(gap_s(old_arrival_ms, arrived_ms)?);
+        let shrunk_s = (arrived_ms / SHRINKS_EVERY_MS - old_arrival_ms / SHRINKS_EVERY_MS).max(0);
+        (gap_s <= TOLERATED_GAP_S.max(MISSED_REPEATS * self.interval_s()))
+            .then(|| gap_s.max(self.interval_s() - shrunk_s))
+    }
+
+    /// Counts regular repeats. An agent that reports only changes makes none.
+    fn learn(self, old: Status, new: Status) -> Self {
+        let gap_s = gap_s(old.observed_at_ms, new.observed_at_ms);
+        let Some(gap_s) = gap_s.filter(|_| old.is_problem == new.is_problem) else {
             return Self::NONE;
         };
+        let steps = new.observed_at_ms / STEP_MS - old.observed_at_ms / STEP_MS;
+        let steps = steps.clamp(0, MAX_STEPS_AT_ONCE);
         let known_s = self.interval_s();
-        let steps = (new_ms / STEP_MS - old_ms / STEP_MS).clamp(0, MAX_STEPS_AT_ONCE.into());
-        let steps = u16::try_from(steps).unwrap_or_default();
-        let fits = match self.steps() {
-            STEADY_STEPS => interval_s <= MISSED_REPEATS * known_s,
-            _ => interval_s.abs_diff(known_s) <= known_s / 4,
-        };
-        if fits {
-            Self::new(known_s.max(interval_s), self.steps() + steps)
+        if self.steps() < STEADY_STEPS && (gap_s - known_s).abs() <= known_s / 4 {
+            Self::new(known_s.max(gap_s), self.steps() + steps)
         } else {
-            Self::new(interval_s, steps)
-        }
-    }
-
-    /// Like [`Self::after_repeat`], if one of the two votes reports trouble. A prober stays steady while its probes fail.
-    pub(crate) fn after_other_report(self, old_ms: i64, new_ms: i64) -> Self {
-        let known_s = self.interval_s();
-        let longest_s = MAX_PROBE_S.max(MISSED_REPEATS * known_s);
-        match interval_s(old_ms, new_ms) {
-            Some(interval_s) if self.steps() == STEADY_STEPS && interval_s <= longest_s => {
-                Self::new(known_s.max(interval_s), STEADY_STEPS)
-            }
-            _ => Self::NONE,
+            Self::new(gap_s, steps)
         }
     }
 }
 
 /// The time between two reports, rounded up; `None` if it is too long for a pace.
-fn interval_s(old_ms: i64, new_ms: i64) -> Option<u16> {
-    let seconds = u16::try_from(new_ms.abs_diff(old_ms).div_ceil(1_000)).ok()?;
+fn gap_s(old_ms: i64, new_ms: i64) -> Option<i64> {
+    let seconds = new_ms.saturating_sub(old_ms).saturating_add(999) / 1_000;
     (seconds <= MAX_INTERVAL_S).then_some(seconds.max(MIN_INTERVAL_S))
 }
 
@@ -114,28 +161,34 @@ fn interval_s(old_ms: i64, new_ms: i64) -> Option<u16> {
 mod tests {
     use super::*;
 
-    /// The longest silence in s after reports at these intervals. A negative interval leads to a report of trouble.
-    fn max_absence_s(intervals: &[i64]) -> Option<i64> {
-        let (mut pace, mut old_ms, mut was_normal) = (VotePace::NONE, 1_700_000_000_000, true);
-        for interval in intervals {
-            let (new_ms, is_normal) = (old_ms + interval.abs() * 1_000, *interval > 0);
-            let next = match was_normal && is_normal {
-                true => pace.after_repeat(old_ms, new_ms),
-                false => pace.after_other_report(old_ms, new_ms),
+    /// The longest absence in s after reports with these gaps and delays, in s. A negative gap leads to a problem report.
+    fn max_absence_s(reports: impl Iterator<Item = (i64, i64)>) -> Option<i64> {
+        let mut pace = Pace::NONE;
+        let mut old = Status {
+            observed_at_ms: 1_700_000_000_000,
+            is_problem: false,
+        };
+        for (gap_s, delay_s) in reports {
+            let new = Status {
+                observed_at_ms: old.observed_at_ms + gap_s.abs() * 1_000,
+                is_problem: gap_s < 0,
             };
-            assert!(
-                next == pace || !pace.is_confirmed_by(old_ms, new_ms),
-                "{intervals:?}"
-            );
-            (pace, old_ms, was_normal) = (next, new_ms, is_normal);
+            let arrived_ms = new.observed_at_ms + delay_s * 1_000;
+            let next = pace.after(old, new, arrived_ms);
+            if old.is_problem == new.is_problem
+                && pace.is_confirmed_by(old.observed_at_ms, new.observed_at_ms, arrived_ms)
+            {
+                assert_eq!(next, pace);
+            }
+            (pace, old) = (next, new);
         }
         pace.max_absence_ms().map(|ms| ms / 1_000)
     }
 
     #[test]
-    fn only_regular_normal_votes_make_a_vote_steady() {
+    fn regular_repeats_make_a_status_steady() {
         let steady = |more: &[i64]| [&[10; 6], more].concat();
-        for (case, intervals, expected) in [
+        for (case, gaps, expected) in [
             ("less than a minute", vec![10; 5], None),
             ("a minute", vec![10; 6], Some(60)),
             ("each second", vec![1; 60], Some(60)),
@@ -143,10 +196,16 @@ mod tests {
             ("three repeats", vec![300, 310, 290], Some(930)),
             ("irregular", vec![40, 200, 25, 900, 300, 60], None),
             ("too rare", vec![7_200; 9], None),
-            ("a sensor", vec![-10; 30], None),
+            ("a repeated problem", vec![-10; 30], Some(60)),
+            ("its recovery", [vec![-10; 30], vec![10]].concat(), None),
             ("only changes", [-60, 60].repeat(9), None),
             ("a burst", steady(&[1; 100]), Some(60)),
             ("a slower pace", steady(&[50]), Some(150)),
+            (
+                "a faster pace",
+                [vec![300; 3], vec![10; 100]].concat(),
+                Some(600),
+            ),
             ("a much slower pace", steady(&[600, 600]), None),
             ("which is learned again", steady(&[600; 3]), Some(1_800)),
             (
@@ -154,10 +213,22 @@ mod tests {
                 steady(&[[600].as_slice(), &[10; 7]].concat()),
                 Some(60),
             ),
-            ("a probe that times out", steady(&[-70, -70]), Some(210)),
-            ("trouble after a pause", steady(&[-600]), None),
+            ("a probe that times out", steady(&[-70, -70, 70]), Some(210)),
+            ("a problem after a pause", steady(&[-600]), None),
         ] {
-            assert_eq!(max_absence_s(&intervals), expected, "{case}");
+            assert_eq!(
+                max_absence_s(gaps.into_iter().map(|gap| (gap, 0))),
+                expected,
+                "{case}"
+            );
         }
+    }
+
+    #[test]
+    fn the_interval_is_that_of_the_arrivals() {
+        let with_slow_clock = (0..27).map(|_| (10, 90));
+        assert_eq!(max_absence_s(with_slow_clock), Some(60));
+        let in_batches_of_nine = (0..27).map(|number| (10, 80 - number % 9 * 10));
+        assert_eq!(max_absence_s(in_batches_of_nine), Some(270));
     }
 }

@@ -8,12 +8,12 @@
 //!    them needs more
 //! 4. the weight in four bytes, unless it is 1
 //! 5. the vote as a double, if it is a number that the index does not stand for
-//! 6. the [`VotePace`] in two bytes, if one is known
+//! 6. the [`Pace`] if one is known: in two bytes, or in six if it needs more
 //! 7. the time and the sequence number, in as few bytes as possible
 //!
 //! All numbers are little-endian.
 
-use super::{StoredValue, VotePace};
+use super::{Pace, StoredValue};
 
 /// Flag: the vote is in the tally.
 pub(super) const COUNTED: u8 = 1;
@@ -23,11 +23,12 @@ const WEIGHTED: u8 = 1 << 3;
 const LONG: u8 = 1 << 4;
 const NUMBER: u8 = 1 << 5;
 const PACED: u8 = 1 << 6;
+const LONG_PACE: u8 = 1 << 7;
 /// Size of the first part of a head, in bytes: the flags, the verdict, and the lengths of the time and the sequence
 /// number.
 const FIXED: usize = 3;
 /// Maximum length of a head, in bytes.
-pub(super) const MAX_HEAD_BYTES: usize = FIXED + 3 * 4 + 4 + 2 + 3 * 8;
+pub(super) const MAX_HEAD_BYTES: usize = FIXED + 3 * 4 + 4 + 6 + 3 * 8;
 
 /// The numbers of a vote, and the structure of its body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +38,7 @@ pub(crate) struct VoteHead {
     pub(crate) weight: u32,
     pub(crate) verdict: StoredValue,
     pub(crate) counted: bool,
-    pub(crate) pace: VotePace,
+    pub(crate) pace: Pace,
     /// Does the report start with the common prefix, which is not in the body?
     pub(super) has_prefix: bool,
     /// Is the agent id part of the report? Otherwise, the body starts with it.
@@ -80,8 +81,12 @@ impl VoteHead {
             at += 8;
         }
         if !self.pace.is_none() {
-            out[at..at + 2].copy_from_slice(&self.pace.0.to_le_bytes());
+            out[at..at + 8].copy_from_slice(&self.pace.0.to_le_bytes());
             at += 2;
+            if self.pace.0 > u16::MAX.into() {
+                out[0] |= LONG_PACE;
+                at += 4;
+            }
         }
         for (number, len) in [
             (self.observed_at_ms, time_len),
@@ -121,10 +126,14 @@ impl VoteHead {
                 at += 8;
             }
         }
-        let mut pace = VotePace::NONE;
+        let mut pace = Pace::NONE;
         if has_flag(flags, PACED) {
-            pace = VotePace(u16::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
+            pace = Pace(u16::from_le_bytes(*bytes.get(at..)?.first_chunk()?).into());
             at += 2;
+            if has_flag(flags, LONG_PACE) {
+                pace.0 |= i64::from(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?)) << 16;
+                at += 4;
+            }
         }
         let observed_at_ms = signed(bytes.get(at..)?, lens & 15)?;
         at += usize::from(lens & 15);
@@ -161,7 +170,7 @@ fn flag_if(is_set: bool, flag: u8) -> u8 {
 #[inline(always)]
 pub(super) fn agent(vote: &[u8]) -> Option<&[u8]> {
     let [flags, _, lens, agent_at, agent_len, _] = *vote.first_chunk::<6>()?;
-    if flags & (LONG | WEIGHTED | NUMBER) != 0 {
+    if flags & (LONG | WEIGHTED | NUMBER | LONG_PACE) != 0 {
         let (head, at) = VoteHead::read(vote)?;
         let body = vote.get(at..)?;
         return body
@@ -265,7 +274,7 @@ mod tests {
                 any::<[u8; 3]>().prop_map(|short| short.map(u32::from)),
                 any::<[u32; 3]>(),
             ],
-            (behind, pace) in (0..9_usize, prop_oneof![Just(0), any::<u16>()]),
+            (behind, pace) in (0..9_usize, prop_oneof![Just(0), 0..1_i64 << 16, 0..1_i64 << 48]),
         ) {
             let [agent_at, agent_len, len] = numbers;
             let head = VoteHead {
@@ -274,7 +283,7 @@ mod tests {
                 weight,
                 verdict: StoredValue { index, number_bits },
                 counted,
-                pace: VotePace(pace),
+                pace: Pace(pace),
                 has_prefix,
                 agent_in_report,
                 agent_at,

@@ -28,7 +28,7 @@ fn every_agent_is_found_by_scan_and_by_binary_search() {
                 &opinion,
                 0.into(),
                 true,
-                VotePace::NONE,
+                Pace::NONE,
                 agent.as_bytes(),
             );
         }
@@ -62,7 +62,7 @@ fn spare_capacity_is_limited() {
             &opinion,
             0.into(),
             true,
-            VotePace::NONE,
+            Pace::NONE,
             &report,
         );
         (votes.heap_bytes(), votes.stored_bytes())
@@ -103,7 +103,7 @@ proptest! {
             if !votes.has_room(position, &agent, &report, limit) {
                 continue;
             }
-            votes.put(position, &opinion, 0.into(), true, VotePace::NONE, &report);
+            votes.put(position, &opinion, 0.into(), true, Pace::NONE, &report);
             let mut row = Vec::new();
             votes.encode(&mut row);
             prop_assert!(row.len() <= limit, "{} bytes", row.len());
@@ -146,7 +146,7 @@ proptest! {
             };
             // Every second vote is a number, which makes its head longer.
             let how = StoredValue::of(f64::from(how) / 2.0);
-            votes.put(votes.find(&agent), &opinion, how, counted, VotePace::NONE, &report);
+            votes.put(votes.find(&agent), &opinion, how, counted, Pace::NONE, &report);
             model.insert(agent, (number, how, weight, counted, report));
         }
         let mut row = Vec::new();

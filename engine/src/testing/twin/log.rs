@@ -151,21 +151,26 @@ impl<S: Scenario> Twins<S> {
         (0..RECORDS).map(record).collect()
     }
 
-    /// A normal report about the first object. Two agents take turns.
+    /// A normal report about the first object. Two agents take turns. In each second period, one of them has a slow clock, and names its check.
     fn probe(&self, random: &mut Random, offset: i64, at_ms: i64) -> TopicRecord {
+        let is_special = offset % 2 == 0 && offset / PROBING_PERIOD % 2 == 1;
         let seen = Observation {
             object_id: self.objects[0],
             agent_id: AGENTS[usize::from(offset % 2 == 0)],
-            at_ms,
+            at_ms: at_ms - i64::from(is_special) * 2_500,
             is_trouble: false,
         };
+        let mut value = self.driver.encode(REPORT, &(self.report)(random, seen));
+        if is_special {
+            value = self.driver.with_check(&value, &CheckFields::named("probe"));
+        }
         TopicRecord {
             topic: "reports".to_owned(),
             partition: 0,
             offset,
             timestamp_ms: Some(at_ms),
             key: Some(seen.object_id.into()),
-            value: Some(self.driver.encode(REPORT, &(self.report)(random, seen))),
+            value: Some(value),
         }
     }
 

@@ -6,9 +6,7 @@
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
-use voting::{
-    processor::ScenarioProcessor, scenario::Scenario, votes::first_report::TroubleThreshold,
-};
+use voting::{processor::ScenarioProcessor, scenario::Scenario};
 
 use super::{Random, TestDriver};
 
@@ -102,13 +100,11 @@ impl<S: Scenario> Twins<S> {
     }
 
     fn processor(&self, rules_id: u64) -> ScenarioProcessor<S> {
-        let mut processor = self.driver.processor().with_rules_id(rules_id);
-        if let (NEW_RULES, Some(scenario)) = (rules_id, &self.new_rules) {
-            processor.scenario = Arc::clone(scenario);
-            processor.threshold = TroubleThreshold::new(scenario.trouble_from());
-            processor.checks_report_age = !scenario.held_verdicts().is_empty();
+        let processor = self.driver.processor().with_rules_id(rules_id);
+        match (rules_id, &self.new_rules) {
+            (NEW_RULES, Some(scenario)) => processor.with_scenario(Arc::clone(scenario)),
+            _ => processor,
         }
-        processor
     }
 
     /// Says what is wrong with the history that has this seed.

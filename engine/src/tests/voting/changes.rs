@@ -68,15 +68,13 @@ fn no_report_waits_and_an_object_takes_each_change_once_and_in_order() {
         driver.commit();
         driver.crash();
         driver.hold_timers(false);
-        assert_eq!(
-            published(&mut driver, SITE),
-            [
-                "10 CLEAR silenced",
-                "20 UNDETERMINED silenced",
-                "30 UNDETERMINED",
-                "40 CLEAR"
-            ]
-        );
+        let mut expected = vec![
+            "10 CLEAR silenced",
+            "20 UNDETERMINED silenced",
+            "30 UNDETERMINED",
+        ];
+        expected.extend(is_touched.then_some("40 CLEAR"));
+        assert_eq!(published(&mut driver, SITE), expected);
         driver.assert_derived();
     }
 }

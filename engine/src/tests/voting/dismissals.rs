@@ -1,8 +1,9 @@
-//! An override that dismisses an alarm hides no other alarm.
+//! A dismissal hides no other alarm.
 
-use common::schema::{CheckFields, Phase};
+use common::schema::{CheckFields, Phase, VerdictReason};
 
 use super::*;
+use crate::scenario::Scenario as _;
 
 const SECOND: i64 = 1_000;
 
@@ -42,63 +43,115 @@ impl Site {
 }
 
 #[test]
-fn a_dismissal_lasts_until_the_agents_have_recovered() {
+fn a_dismissal_lasts_until_the_agents_recover_and_hides_no_later_outage() {
     let mut site = Site::under_attack();
     site.set(Clear, true);
-    // The false alarm goes on, and flaps.
-    for (verdict, seconds) in [
-        (UnderAttack, 300),
-        (Clear, 30),
-        (UnderAttack, 30),
-        (Clear, 60),
-    ] {
-        site.vote_for(verdict, seconds);
-        assert_eq!(site.verdict(), ("CLEAR".to_owned(), Basis::Override));
-    }
-    assert!(
-        site.0
-            .state(SITE)
-            .unwrap()
-            .override_
-            .unwrap()
-            .ends_with_incident
-    );
-    site.vote_for(Clear, 1);
-    let (_, published) = site.0.transitions().pop().unwrap();
+    site.vote_for(UnderAttack, 300);
+    let state = site.0.state(SITE).unwrap();
     assert_eq!(
-        published.map(|state| (state.override_, state.incident)),
-        Some((None, None))
+        (&*state.verdict, state.reason),
+        ("CLEAR", Some(VerdictReason::Dismissed))
+    );
+    assert_eq!(state.incident.unwrap().phase, Phase::SetToNormal);
+    site.vote_for(Clear, 1);
+    let state = site.0.state(SITE).unwrap();
+    assert_eq!(
+        (&*state.verdict, state.override_, state.incident),
+        ("CLEAR", None, None)
     );
     site.vote_for(UnderAttack, 1);
     assert_eq!(site.verdict(), ("UNDER_ATTACK".to_owned(), Basis::Votes));
 }
 
 #[test]
-fn other_overrides_stay() {
-    // Whether the object is attacked, the verdict of the override, and whether it may end with an incident.
-    for case @ (is_attacked, verdict, ends_with_incident) in [
-        (true, Clear, false),
-        (false, Clear, true),
-        (true, UnderAttack, true),
+fn any_other_problem_begins_a_new_incident() {
+    for (agent, check) in [
+        ("c", CheckFields::default()),
+        ("a", CheckFields::named("certificate")),
     ] {
         let mut site = Site::under_attack();
-        if !is_attacked {
-            site.vote_for(Clear, 70);
-        }
-        site.set(verdict, ends_with_incident);
-        for votes in [UnderAttack, Clear, UnderAttack] {
-            site.vote_for(votes, 70);
-        }
+        site.set(Clear, true);
+        site.vote_for(UnderAttack, 5);
+        let now_ms = site.0.now_ms();
+        site.0
+            .report_check(SITE, &report(agent, UnderAttack, now_ms, 2), &check);
+        let state = site.0.state(SITE).unwrap();
         assert_eq!(
-            site.verdict(),
-            (verdict.name().to_owned(), Basis::Override),
-            "{case:?}"
+            (&*state.verdict, state.override_),
+            ("UNDER_ATTACK", None),
+            "{agent}"
         );
+        assert_eq!(state.incident.unwrap().began_ms, now_ms);
     }
 }
 
 #[test]
-fn a_dismissal_ends_when_the_agents_are_gone() {
+fn a_dismissal_outlasts_an_outage_of_the_service() {
+    let mut site = Site::under_attack();
+    site.set(Clear, true);
+    site.0.tick(true);
+    site.0.outage_until(site.0.now_ms() + 600 * SECOND);
+    site.vote_for(UnderAttack, 5);
+    assert_eq!(site.verdict(), ("CLEAR".to_owned(), Basis::Override));
+}
+
+#[test]
+fn dismissed_events_never_count_again_but_new_ones_do() {
+    let mut site = Site(TestDriver::new(
+        Sites::new(majority::EdgeRules::default()),
+        T0,
+    ));
+    let attack = |site: &mut Site, at_ms: i64, attackers: &[&str]| {
+        for key in attackers {
+            let event = CheckFields::named("waf")
+                .event(2, Some(key))
+                .valid_until(at_ms + 600 * SECOND);
+            site.0
+                .report_check(SITE, &report("edge", UnderAttack, at_ms, 1), &event);
+        }
+        site.verdict().0
+    };
+    assert_eq!(attack(&mut site, T0, &["a", "b"]), "UNDER_ATTACK");
+    site.0.advance_to(T0 + 5 * SECOND);
+    site.set(Clear, true);
+    let (_, published) = site.0.transitions().pop().unwrap();
+    let published = published.unwrap();
+    assert_eq!(published.why.as_deref(), Some("dismissed by an operator"));
+    assert_eq!(published.incident.unwrap().phase, Phase::Over);
+    site.0.advance_to(T0 + 10 * SECOND);
+    assert_eq!(
+        attack(&mut site, T0 + SECOND, &["late-1", "late-2"]),
+        "CLEAR"
+    );
+    assert_eq!(attack(&mut site, T0 + 9 * SECOND, &["c"]), "CLEAR");
+    assert_eq!(attack(&mut site, T0 + 10 * SECOND, &["d"]), "UNDER_ATTACK");
+}
+
+#[test]
+fn without_an_incident_a_normal_verdict_is_set_until_the_next_alarm() {
+    let mut site = Site::under_attack();
+    site.vote_for(Clear, 70);
+    site.set(Clear, true);
+    site.vote_for(Clear, 70);
+    assert_eq!(site.verdict(), ("CLEAR".to_owned(), Basis::Override));
+    site.vote_for(UnderAttack, 1);
+    assert_eq!(site.verdict(), ("UNDER_ATTACK".to_owned(), Basis::Votes));
+}
+
+#[test]
+fn other_overrides_stay() {
+    for (verdict, ends_with_incident) in [(Clear, false), (UnderAttack, true)] {
+        let mut site = Site::under_attack();
+        site.set(verdict, ends_with_incident);
+        for votes in [UnderAttack, Clear, UnderAttack] {
+            site.vote_for(votes, 70);
+        }
+        assert_eq!(site.verdict(), (verdict.name().to_owned(), Basis::Override));
+    }
+}
+
+#[test]
+fn a_dismissal_ends_an_incident_whose_agents_are_gone() {
     let mut site = Site::under_attack();
     site.0.advance_to(T0 + 600 * SECOND);
     assert_eq!(
@@ -106,9 +159,20 @@ fn a_dismissal_ends_when_the_agents_are_gone() {
         Phase::AgentsSilent
     );
     site.set(Clear, true);
-    site.0.advance_to(T0 + 700 * SECOND);
     let state = site.0.state(SITE).unwrap();
-    assert_eq!((state.override_, state.incident), (None, None));
+    assert_eq!(
+        (&*state.verdict, state.override_, state.incident),
+        ("CLEAR", None, None)
+    );
+
+    // It is no all-clear for the next alarm, whose agents fall silent too.
+    site.0.advance_to(T0 + 601 * SECOND);
+    for agent in ["a", "b"] {
+        site.0
+            .report(SITE, &report(agent, UnderAttack, T0 + 550 * SECOND, 1));
+    }
+    site.0.advance_to(T0 + 620 * SECOND);
+    assert_eq!(site.verdict().0, UNDETERMINED);
 }
 
 #[test]

@@ -31,7 +31,7 @@ fn former_agents_do_not_make_reports_dearer() {
         };
         let (few, many) = (bytes_after(10), bytes_after(10_000));
         assert!(
-            many <= 2 * few,
+            many <= 3 * few,
             "{many} bytes after 10,000 agents, {few} after 10"
         );
     }

@@ -21,6 +21,7 @@ mod signatures;
 mod silences;
 mod silent;
 mod sites;
+mod statuses;
 mod time;
 mod urls;
 

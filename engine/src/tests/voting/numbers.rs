@@ -119,7 +119,8 @@ fn median_mean_and_sum_equal_those_of_exact_arithmetic() {
     const WEIGHTS: [(&str, u64); 5] = [("a", 3), ("b", 0), ("c", 1), ("d", 7), ("e", 1)];
     for seed in 0..20 {
         let mut random = Random::new(seed);
-        let mut driver = TestDriver::<Load>::with_flags(&["--weight=a=3,b=0,d=7"], T0);
+        let mut driver =
+            TestDriver::<Load>::with_flags(&["--weight=a=3,b=0,d=7", "--freshness=60s"], T0);
         let mut latest = BTreeMap::new();
         let mut muted = BTreeSet::new();
         for step in 0..150 {

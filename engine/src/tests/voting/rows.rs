@@ -8,7 +8,7 @@ use streams::{
     task::{processor::Value as _, timers},
 };
 use voting::{
-    object::{CurrentState, Object, OverrideRow, StoredObject, VoteOutcome},
+    object::{CurrentState, Object, OverrideRow, StoredObject},
     processor::view,
 };
 
@@ -39,10 +39,7 @@ fn attacked() -> Object<Sites> {
             observed_at_ms: T0,
             sequence: 7,
         };
-        let VoteOutcome::Newer(at) = object.check(&opinion) else {
-            panic!("{agent} has no vote yet");
-        };
-        object.apply(at, &opinion, FRESHNESS_MS, T0, &report);
+        object.put_counted(&opinion, &report);
     }
     object.timer_ms = Some(T0 + FRESHNESS_MS);
     object.current = Some(CurrentState {
@@ -209,6 +206,7 @@ fn a_history_is_read_with_and_without_its_incident() {
     );
     let mut with_incident = driver.transitions().pop().unwrap().1.unwrap();
     with_incident.incident.as_mut().unwrap().details = None;
+    with_incident.reason = None;
     let without_incident = ObjectState {
         incident: None,
         ..with_incident.clone()
@@ -254,7 +252,10 @@ fn checks_are_stored_in_front_of_the_other_parts() {
     );
     assert_eq!(
         view::stored_state::<Sites>(SITE, WITH_CHECKS),
-        Ok(driver.state(SITE))
+        Ok(driver.state(SITE).map(|state| ObjectState {
+            reason: None,
+            ..state
+        }))
     );
     assert_eq!(Object::<Sites>::timer_ms(WITH_CHECKS), Some(T0 + 9_000));
     assert!(!view::may_be_in_trouble::<Sites>(WITH_CHECKS));
@@ -281,10 +282,11 @@ const PARTITION: &[u8] =
 #[test]
 fn a_waiting_change_is_stored() {
     const AT: &[u8] = b"\x80\xa0\xab\xfe\xf9b";
+    const FROM_BEFORE_MUTE: &[u8] = b"\x0d\x03\x01\x01a";
     const OPERATORS: &[u8] = b"\x01\x01\x03ann";
     let mut driver = driver(majority::Rules::default());
     driver.hold_timers(true);
-    let object = [b"\x09\x08\x04\x06", AT, WITH_EXCLUSIONS].concat();
+    let object = [b"\x09\x0d\x04\x06", AT, FROM_BEFORE_MUTE, WITH_EXCLUSIONS].concat();
     let partition = [PARTITION, &[2, 0, 0], AT, &[1], AT, AT, &[0; 7], OPERATORS].concat();
     assert_eq!(mute_and_withdraw(&mut driver), [object, partition]);
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use common::schema::{CheckFields, ObjectState, Phase, WithdrawVote};
+use common::schema::{CheckFields, ObjectState, Phase, VerdictReason, WithdrawVote};
 use voting::processor::{
     census::Census,
     lost_voters::{LostVoters, VoterRules},
@@ -72,6 +72,16 @@ impl Site {
         self.send(agents, Clear, &check);
     }
 
+    /// The agents end their alert, as Prometheus does after a recovery, but also when it goes blind.
+    fn end_alert(&mut self, agents: &str) {
+        let check = CheckFields::named("probe").began_at(T0);
+        self.send(
+            agents,
+            Clear,
+            &check.valid_until(CheckFields::UNTIL_NEXT_CHANGE_MS),
+        );
+    }
+
     fn state(&mut self) -> ObjectState {
         self.0.state(SITE).unwrap()
     }
@@ -95,15 +105,20 @@ impl Site {
         self.0.commit();
         let mut census = Census::new(rules.clone(), self.0.now_ms());
         assert!(census.count_some(self.0.store(), &two_of_n(1), 10).unwrap());
-        census.lost_voters
+        census.lost_voters.without_retired(|_| false)
     }
 }
 
 #[test]
 fn a_prober_that_has_stopped_does_not_help_to_raise_an_alarm() {
-    for (was_steady, expected) in [(true, UNDETERMINED), (false, "UNDER_ATTACK")] {
-        let mut site = Site::new(1);
-        site.probe("a", Clear, if was_steady { 2 * MINUTE } else { 0 });
+    // With the quorum 0, its reports are findings.
+    for (quorum, healthy_ms, expected) in [
+        (1, 2 * MINUTE, UNDETERMINED),
+        (1, 0, UNDETERMINED),
+        (0, 2 * MINUTE, "UNDER_ATTACK"),
+    ] {
+        let mut site = Site::new(quorum);
+        site.probe("a", Clear, healthy_ms);
         site.probe("a", UnderAttack, 2 * MINUTE);
         site.wait(MINUTE - 1);
         assert_eq!(site.state().votes.len(), 1);
@@ -200,11 +215,64 @@ fn a_prober_that_dies_during_an_alarm_gives_no_all_clear_unless_silence_is_norma
     ] {
         let mut site = Site::new(quorum);
         site.send("c", Clear, &CheckFields::default());
-        site.probe("ab", Clear, 2 * MINUTE);
-        site.probe("ab", UnderAttack, MINUTE);
-        site.probe("a", UnderAttack, 5 * MINUTE);
+        // With the quorum 0, only a report with a beginning is a status.
+        for round in 0..40 {
+            site.wait(10 * SECOND);
+            let agents = if round < 10 { "ab" } else { "a" };
+            site.send(agents, UnderAttack, &CheckFields::default().began_at(T0));
+        }
         site.assert_is(verdict, phase, "ac");
     }
+}
+
+#[test]
+fn the_end_of_one_alert_closes_no_alarm_that_another_monitor_still_reports() {
+    // The monitors that fire, those that then end their alert, and the result.
+    for (firing, ended, verdict, reason) in [
+        ("ab", "b", "UNDER_ATTACK", VerdictReason::AlertStillOpen),
+        ("ab", "ab", "CLEAR", VerdictReason::AlertsEnded),
+        ("abc", "c", "UNDER_ATTACK", VerdictReason::Rule),
+        ("abc", "bc", "CLEAR", VerdictReason::Rule),
+    ] {
+        let mut site = Site::new(1);
+        site.fire(firing, 2);
+        site.end_alert(ended);
+        let state = site.state();
+        assert_eq!(
+            (&*state.verdict, state.reason),
+            (verdict, Some(reason)),
+            "{firing} {ended}"
+        );
+    }
+}
+
+#[test]
+fn a_withdrawn_alert_leaves_its_monitor_silent() {
+    let mut site = Site::new(1);
+    site.resolve("c", "probe");
+    site.fire("ab", 2);
+    let withdrawal = CheckFields::named("probe").valid_until(site.0.now_ms() + 1);
+    site.send("b", UnderAttack, &withdrawal);
+    site.assert_is(UNDETERMINED, Some(Phase::AgentsSilent), "ac");
+    assert_eq!(site.state().reason, Some(VerdictReason::AgentsSilent));
+}
+
+#[test]
+fn an_object_that_all_its_voters_have_dropped_is_retired_while_they_report_on_others() {
+    let rules = VoterRules {
+        needed: 2,
+        ..VoterRules::default()
+    };
+    let mut site = Site::new(1);
+    site.probe("ab", Clear, 2 * MINUTE);
+    site.wait(5 * MINUTE);
+    site.0.commit();
+    let mut census = Census::new(rules, site.0.now_ms());
+    assert!(census.count_some(site.0.store(), &two_of_n(1), 10).unwrap());
+    let mut merged = LostVoters::default();
+    merged.merge(census.lost_voters);
+    assert_eq!(merged.without_retired(|_| true).count, 0);
+    assert_eq!(merged.without_retired(|agent_id| agent_id == "a").count, 1);
 }
 
 #[test]

@@ -49,6 +49,7 @@ pub(crate) fn state() -> ObjectState {
         why: None,
         unit: None,
         kept_until_ms: None,
+        reason: None,
         fields: None,
         incident: None,
     }
@@ -276,7 +277,7 @@ fn a_mail_about_several_objects_says_who_has_released_them() {
         ..state()
     };
     let text = written(&notice(vec![
-        ended("web-1", format!("{}ann", ObjectState::RELEASED)),
+        ended("web-1", "released by ann".to_owned()),
         ended("db-1", "no votes for trouble".to_owned()),
     ]));
     // Once in the text, and once in the HTML.
@@ -605,4 +606,35 @@ fn a_subject_has_no_encoded_word_of_an_agent() {
     let to = "a@example.com".parse().unwrap();
     let subject = writer().write(&notice(vec![state]), &to).unwrap().subject;
     assert!(subject.contains("= ?utf-8?q?=0AALL_CLEAR?="), "{subject}");
+}
+
+#[test]
+fn a_mail_claims_no_recovery_that_no_agent_has_seen() {
+    use common::schema::{Severity, VerdictReason};
+
+    for (reason, subject, first_line) in [
+        (
+            VerdictReason::Dismissed,
+            "DISMISSED",
+            "The alarm about web-1 was dismissed.",
+        ),
+        (
+            VerdictReason::AlertsEnded,
+            "CLEAR",
+            "No monitor reports a problem with web-1 any more",
+        ),
+        (VerdictReason::Rule, "CLEAR", "web-1 is CLEAR."),
+    ] {
+        let text = written(&notice(vec![ObjectState {
+            object_id: "web-1".to_owned(),
+            verdict: "CLEAR".to_owned(),
+            severity: Some(Severity::Normal),
+            reason: Some(reason),
+            ..state()
+        }]));
+        assert!(
+            text.contains(&format!("{subject} web-1")) && text.contains(first_line),
+            "{text}"
+        );
+    }
 }

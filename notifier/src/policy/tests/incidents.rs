@@ -214,3 +214,32 @@ fn each_wait_has_its_reason() {
     world.until(165);
     assert_eq!(why(&world), "ops Resolved RateLimited");
 }
+
+#[test]
+fn another_problem_just_after_a_dismissal_is_a_new_alarm() {
+    use common::schema::{Incident, Severity, VerdictReason};
+
+    for (reason, is_new) in [
+        (VerdictReason::Dismissed, true),
+        (VerdictReason::Override, false),
+    ] {
+        let incident =
+            |began_ms| Incident::begin(b"shop", "UNDER_ATTACK", Severity::Critical, began_ms);
+        let mut alarm = state("shop", None, "UNDER_ATTACK", 0);
+        alarm.incident = Some(incident(0));
+        let mut tracked = TrackedIncident::new(alarm.clone(), &TIMING, 0);
+        let mut normal = state("shop", Some("UNDER_ATTACK"), "CLEAR", SECOND);
+        let mut open = incident(0);
+        open.see(IncidentInput::SetToNormal, SECOND, 20 * SECOND);
+        (normal.incident, normal.reason) = (Some(open), Some(reason));
+        tracked.update(normal, &TIMING, SECOND);
+
+        let mut next = state("shop", Some("CLEAR"), "UNDER_ATTACK", 2 * SECOND);
+        next.incident = Some(incident(2 * SECOND));
+        assert_eq!(
+            tracked.is_replaced_by(&next, &TIMING, 2 * SECOND),
+            is_new,
+            "{reason:?}"
+        );
+    }
+}

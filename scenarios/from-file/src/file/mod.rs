@@ -125,6 +125,8 @@ pub struct File {
     pub(crate) question: Option<String>,
     pub(crate) shape: Shape,
     pub(crate) votes: KOfN,
+    /// Does the file set the freshness, even to its default?
+    pub(crate) has_freshness: bool,
     pub(crate) thresholds: Option<Thresholds>,
     /// `None` unless the objects are addresses.
     pub(crate) addresses: Option<AddressRules>,
@@ -168,6 +170,7 @@ impl File {
                 written.check_fields(&mut mistakes);
                 let question = written.question(&mut mistakes);
                 let votes = written.votes(&mut mistakes);
+                let has_freshness = written.freshness.is_some();
                 let thresholds = written.thresholds(&mut mistakes);
                 let addresses = written.addresses(&mut mistakes);
                 let is_normal_without_votes = written.is_normal_without_votes(&mut mistakes);
@@ -182,6 +185,7 @@ impl File {
                         question,
                         shape,
                         votes,
+                        has_freshness,
                         thresholds,
                         addresses,
                         is_normal_without_votes,

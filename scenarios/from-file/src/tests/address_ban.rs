@@ -215,3 +215,16 @@ fn proxies_are_protected_by_each_file_that_bans_and_by_no_other() {
         assert_eq!(rules.check("130.211.4.0"), Ok(()));
     }
 }
+
+#[test]
+fn an_address_that_an_operator_has_allowed_stays_allowed() {
+    let mut driver = driver();
+    driver.set_state(&SetState {
+        ends_with_incident: true,
+        ..SetState::new("192.0.2.1", "ALLOWED", T0)
+    });
+    for agent in ["edge-1", "edge-2"] {
+        ban(&mut driver, "192.0.2.1", agent, "probing", MINUTE);
+    }
+    assert_eq!(driver.state("192.0.2.1").unwrap().verdict, "ALLOWED");
+}

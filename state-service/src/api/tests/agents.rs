@@ -89,10 +89,12 @@ async fn agents_are_listed_muted_and_withdrawn_at_any_instance() {
 
     app.call("DELETE /v1/agents/waf-1/mute?wait=30s", NO_BODY)
         .await;
-    until(state, |state| {
-        column(&state["votes"], "agent_id") == json!(["waf-1"])
+    // Its vote is from before the mute, so it does not come back.
+    let unmuted = until(state, |state| {
+        state["why"] == "not counted: waf-2 (withdrawn)"
     })
     .await;
+    assert_eq!(unmuted["votes"], json!([]));
     let misspelt = app.call("PUT /v1/agents/wfa-1/mute", json!({})).await;
     assert!(
         misspelt.body["warning"]

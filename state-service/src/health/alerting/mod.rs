@@ -312,7 +312,13 @@ impl AlertingFacts {
             Some(
                 Condition::ExpectedAgentsMissing { .. } | Condition::SteadyAgentsMissing { .. },
             ) => None,
-            _ => voters::lost_voters(&self.lost_voters, &application),
+            _ => {
+                let is_reporting = |id: &str| voters.contains(id) && !voters.is_missing(id);
+                voters::lost_voters(
+                    &self.lost_voters.without_retired(is_reporting),
+                    &application,
+                )
+            }
         };
         too_few.into_iter().chain(lost_voters).collect()
     }

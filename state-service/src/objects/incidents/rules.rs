@@ -146,7 +146,11 @@ impl<S: Scenario> RuleFlags<S> {
             self.max_validity,
             self.forget_after,
         );
-        xxh3_64(format!("{times:?} {text}").as_bytes())
+        // Commits store this hash, so only the one freshness that is no limit by itself may change it.
+        let is_limited =
+            self.shared.has_freshness() && !S::new(self.scenario.clone()).is_freshness_a_limit();
+        let limit = if is_limited { " limited" } else { "" };
+        xxh3_64(format!("{times:?} {text}{limit}").as_bytes())
     }
 
     /// The time after which an incident ends, in ms.
@@ -173,7 +177,7 @@ impl<S: Scenario> RuleFlags<S> {
     /// Gives a processor the rules that are not the scenario's own.
     pub(crate) fn apply_to(&self, processor: ScenarioProcessor<S>) -> ScenarioProcessor<S> {
         processor
-            .with_weights(self.shared.weights())
+            .with_flags(&self.shared)
             .with_calm_for(self.calm_for_ms())
             .with_max_validity(self.max_validity_ms())
             .with_forget_after(self.forget_after.map(as_ms))
@@ -404,12 +408,14 @@ mod tests {
     /// A task decides again about its quiet objects if the id of its rules is known and has changed.
     #[test]
     fn rules_without_flags_and_without_a_meaning_have_an_id() {
-        let [one, same, other] = ["quorum=2", "freshness=1m", "quorum=3"].map(|flag| {
-            let rules = RuleFlags::<Meaningless>::of(&[flag.to_owned()]);
-            rules.unwrap().id(None)
-        });
+        let [one, same, other, limited] =
+            ["quorum=2", "max-validity=168h", "quorum=3", "freshness=1m"].map(|flag| {
+                let rules = RuleFlags::<Meaningless>::of(&[flag.to_owned()]);
+                rules.unwrap().id(None)
+            });
         assert_eq!(one.is_same_as(same), Some(true));
         assert_eq!(one.is_same_as(other), Some(false));
+        assert_eq!(one.is_same_as(limited), Some(false));
     }
 
     #[test]
@@ -444,7 +450,7 @@ mod tests {
         let flags = Tested::flags(&matches);
         assert_eq!(
             flags.join(" "),
-            "incident-ends-after=1m max-validity=7d freshness=60s quorum=3 weight=a=2 weight=b=4"
+            "incident-ends-after=1m max-validity=7d quorum=3 weight=a=2 weight=b=4"
         );
         let rules = Tested::of(&flags).unwrap().scenario.vote;
         assert_eq!((rules.quorum, rules.weight.len()), (3, 2));

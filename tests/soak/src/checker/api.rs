@@ -92,6 +92,7 @@ fn same(published: &ObjectState, answered: &ObjectState) -> bool {
         incident: answered.incident.clone(),
         why: answered.why.clone(),
         kept_until_ms: answered.kept_until_ms,
+        reason: answered.reason,
         ..published.clone()
     } == *answered
 }

@@ -10,7 +10,7 @@ impl Apply for DeleteObject {
     fn apply<S: Scenario>(self, target: Target<'_, '_, S>) -> Result<(), Failure> {
         let processor = &mut *target.processor;
         if processor.keys.is_some() {
-            let longest_ms = processor.longest_lifetime_ms();
+            let longest_ms = processor.lifetimes.longest_ms();
             let replays = processor.partition.replays_mut();
             replays.note_deletion(target.key, self.issued_at_ms, longest_ms);
             let object = target.context.objects.entry(target.key)?.get();

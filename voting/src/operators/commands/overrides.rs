@@ -1,4 +1,4 @@
-//! Sets and ends the override of an object, and releases a held alarm.
+//! Sets and ends the override of an object, and dismisses or releases an alarm.
 
 use common::schema::{Action, ActionKind, Cause, ClearOverride, SetState, Severity, Verdict as _};
 use streams::task::processor::{Failure, Reason, Rejected};
@@ -39,16 +39,25 @@ impl Apply for SetState {
             return Ok(());
         }
         let operator = author.holder.take();
+        // Without alarms, as in a list of bans, a normal verdict has nothing to give way to.
+        let has_alarms = S::Verdict::all()
+            .iter()
+            .any(|one| one.severity() != Severity::Normal);
         let is_dismissal = self.ends_with_incident
+            && has_alarms
             && verdict.severity() == Severity::Normal
             && !verdict.is_routine();
-        if is_dismissal && update.is_release(object) {
-            author.action.action = ActionKind::Release;
-            author.sign(&mut update, object);
-            update.release(object, operator.as_deref());
-            return Ok(());
+        let is_release = is_dismissal && !scenario.held_verdicts().is_empty();
+        let mut found = Effects::expiry_at(expires_at_ms);
+        // A release also counts without an incident, because findings from before it may still be on their way.
+        if is_release || is_dismissal && object.incident.is_some() {
+            found.add(update.dismiss(object, operator.as_deref()));
         }
-        author.action.target = Some(verdict.name().to_owned());
+        if is_release {
+            author.action.action = ActionKind::Release;
+        } else {
+            author.action.target = Some(verdict.name().to_owned());
+        }
         author.sign(&mut update, object);
         object.override_ = Some(Box::new(OverrideRow {
             verdict: verdict_index(verdict),
@@ -56,13 +65,9 @@ impl Apply for SetState {
             note: self.note,
             set_at_ms: self.issued_at_ms,
             expires_at_ms,
-            ends_with_incident: is_dismissal && object.incident.is_some(),
+            ends_with_incident: is_dismissal,
         }));
-        update.finish(
-            object,
-            Cause::Override,
-            &mut Effects::expiry_at(expires_at_ms),
-        );
+        update.finish(object, Cause::Override, &mut found);
         Ok(())
     }
 }

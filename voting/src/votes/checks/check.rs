@@ -1,16 +1,10 @@
 //! The latest report about one check of an agent, and how long it counts.
 
-use std::ops::Range;
-
 use serde::{Deserialize, Serialize};
 
 use super::{Events, Window};
-use crate::votes::{StoredValue, expiry};
+use crate::votes::{Lifetimes, Pace, StoredValue, Validity, pace::Status};
 
-/// A report of this age, in ms, may come from an agent whose clock is behind. Its trouble must not end too early.
-pub(crate) const SUSPICIOUS_AGE_MS: Range<i64> = 60_000..15 * 60_000;
-/// The longest time that an agent is given to repeat its trouble after a delay, in ms.
-const MAX_GRACE_MS: i64 = 5 * 60_000;
 /// Upper limit for the size of a check without its id and its report, in bytes.
 const CHECK_BYTES: usize = 192;
 
@@ -34,21 +28,9 @@ pub(crate) struct Check {
     /// Set if the reports are events. Rows have them in a section of their own.
     #[serde(skip)]
     pub events: Option<Box<Events>>,
-}
-
-/// How long a check counts. Times are in ms since 1970.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Validity {
-    /// For the freshness of votes; then the check is silent.
-    Freshness,
-    /// Until this time; then the check is silent.
-    SilentAt(i64),
-    /// Until this time. Then events count as normal, and any other check is silent. If no agent reports trouble any more, the
-    /// incident ends.
-    EndsAt(i64),
-    /// The trouble ended at this time. From then on, the check counts as normal for the freshness of votes.
-    EndedAt(i64),
+    /// Rows have it in a section of its own.
+    #[serde(skip)]
+    pub pace: Pace,
 }
 
 /// Trouble that has come back.
@@ -58,45 +40,6 @@ pub(crate) struct Recurrence {
     pub reported_at_ms: i64,
     /// Did the agent fail to report the end before?
     pub was_end_missed: bool,
-}
-
-impl Validity {
-    /// The validity of a report that has arrived at `now_ms`. It counts for at most `max_validity_ms`. If it `has_waited` for
-    /// the end of an outage, its age is no sign of a slow clock.
-    pub(crate) fn of(
-        valid_until_ms: Option<i64>,
-        is_trouble: bool,
-        observed_at_ms: i64,
-        now_ms: i64,
-        has_waited: bool,
-        max_validity_ms: i64,
-    ) -> Self {
-        let Some(until_ms) = valid_until_ms else {
-            return Self::Freshness;
-        };
-        let limit_ms = observed_at_ms.saturating_add(max_validity_ms);
-        let age_ms = now_ms.saturating_sub(observed_at_ms);
-        // An end that was cut to `max_validity_ms` is not one that the agent has announced, so it must not end an incident.
-        // Neither must the end of a very old report.
-        let is_history = until_ms <= now_ms && age_ms >= SUSPICIOUS_AGE_MS.end;
-        if !is_trouble || until_ms > limit_ms || is_history {
-            return Self::SilentAt(until_ms.min(limit_ms));
-        }
-        if SUSPICIOUS_AGE_MS.contains(&age_ms) && !has_waited {
-            return Self::EndsAt(until_ms.max(now_ms + grace_ms(observed_at_ms, until_ms)));
-        }
-        Self::EndsAt(until_ms)
-    }
-
-    /// See [`Check::overrules_report`].
-    pub(crate) fn overrules_report(self, has_events: bool) -> bool {
-        matches!(self, Self::EndedAt(_)) || has_events && self == Self::Freshness
-    }
-}
-
-/// The time within which an agent repeats trouble that it has reported with this validity, in ms.
-pub(crate) fn grace_ms(observed_at_ms: i64, until_ms: i64) -> i64 {
-    until_ms.saturating_sub(observed_at_ms).min(MAX_GRACE_MS)
 }
 
 impl Check {
@@ -151,17 +94,31 @@ impl Check {
     }
 
     /// When the check ends or falls silent, in ms since 1970.
-    pub(crate) fn expiry_ms(&self, freshness_ms: i64) -> i64 {
-        match self.validity {
-            Validity::Freshness | Validity::EndedAt(_) => {
-                let events_end_ms = self
-                    .events
-                    .as_ref()
-                    .map_or(i64::MIN, |all| all.last_end_ms());
-                expiry(self.voted_at_ms(), freshness_ms).max(events_end_ms)
-            }
-            Validity::SilentAt(at_ms) | Validity::EndsAt(at_ms) => at_ms,
+    pub(crate) fn expiry_ms(&self, lifetimes: &Lifetimes) -> i64 {
+        let expiry_ms = lifetimes.expiry_ms(self.validity, self.pace, self.observed_at_ms);
+        match &self.events {
+            // Events that are too few must stay, because later ones may join them.
+            Some(events) if self.overrules_report() => expiry_ms.max(events.last_end_ms()),
+            _ => expiry_ms,
         }
+    }
+
+    /// Is it a finding by itself, whatever the quorum is?
+    pub(crate) fn is_finding(&self) -> bool {
+        self.events.is_some() || self.is_trouble && self.id.starts_with(super::FINDING)
+    }
+
+    /// What the next report of this check learns its pace from; `None` if this one has no pace to teach.
+    pub(crate) fn status(&self) -> Option<Status> {
+        (self.validity == Validity::Freshness && !self.is_finding()).then_some(Status {
+            observed_at_ms: self.observed_at_ms,
+            is_problem: self.is_trouble,
+        })
+    }
+
+    /// Does it only say that an alert has ended? A monitor says that even if it has lost sight of the object.
+    pub(crate) fn is_end_of_alert(&self) -> bool {
+        !self.is_trouble && self.began_at_ms.is_some()
     }
 
     /// Does the check report trouble in so many words, and not by events?
@@ -189,42 +146,5 @@ impl Check {
     pub(crate) fn bytes(&self) -> usize {
         let events = self.events.as_ref().map_or(0, |events| events.bytes());
         CHECK_BYTES + self.id.len() + self.report.len() + events
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Validity::*, *};
-
-    #[test]
-    fn only_an_announced_end_that_arrives_in_time_ends_trouble() {
-        const MINUTE: i64 = 60_000;
-        // In minutes: the age of the report, and its validity. The present is 0, and the limit is a day.
-        let cases = [
-            (true, 0, None, Freshness),
-            (true, 0, Some(4), EndsAt(4 * MINUTE)),
-            (false, 0, Some(4), SilentAt(4 * MINUTE)),
-            (true, 0, Some(1_440), EndsAt(1_440 * MINUTE)),
-            (true, 0, Some(1_441), SilentAt(1_440 * MINUTE)),
-            // The agent's clock may be behind.
-            (true, 3, Some(4), EndsAt(4 * MINUTE)),
-            (true, 14, Some(4), EndsAt(4 * MINUTE)),
-            (true, 14, Some(10), EndsAt(5 * MINUTE)),
-            (true, 14, Some(240), EndsAt(226 * MINUTE)),
-            (true, 15, Some(4), SilentAt(-11 * MINUTE)),
-            (true, 60, Some(240), EndsAt(180 * MINUTE)),
-        ];
-        for (is_trouble, age, validity, expected) in cases {
-            let until_ms = validity.map(|validity: i64| (validity - age) * MINUTE);
-            let found = Validity::of(
-                until_ms,
-                is_trouble,
-                -age * MINUTE,
-                0,
-                false,
-                1_440 * MINUTE,
-            );
-            assert_eq!(found, expected, "{is_trouble} {age} {validity:?}");
-        }
     }
 }

@@ -10,8 +10,8 @@ use itertools::Itertools as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Burst, Check, Validity, Window, window::newest_first};
-use crate::votes::StoredValue;
+use super::{Burst, Check, Window, window::newest_first};
+use crate::votes::{StoredValue, Validity};
 
 /// Maximum length of [`Event::kind`], in bytes.
 const MAX_KIND_BYTES: usize = 100;

@@ -9,15 +9,17 @@ use std::{cmp::Ordering, collections::BTreeMap};
 use common::schema::{Incident, Phase};
 use serde::{Deserialize, Serialize};
 
-use super::{StoredValue, row_part::ReadError};
+use super::{Lifetimes, Pace, StoredValue, Validity, pace::Status, row_part::ReadError};
 
 mod check;
 mod events;
+mod expired;
 mod window;
 
-pub(crate) use check::{Check, Recurrence, SUSPICIOUS_AGE_MS, Validity, grace_ms};
+pub(crate) use check::{Check, Recurrence};
 pub use events::Event;
 pub(crate) use events::{Events, describe};
+pub(crate) use expired::ExpiredStatuses;
 pub(crate) use window::{Burst, Period, Window};
 
 /// Maximum number of checks of one agent about one object.
@@ -44,6 +46,9 @@ pub(crate) struct Checks {
     /// The sum of [`AgentChecks::bytes`].
     #[serde(skip)]
     bytes: usize,
+    /// Rows have them in a section of their own.
+    #[serde(skip)]
+    pub(crate) expired: ExpiredStatuses,
 }
 
 /// The checks of one agent.
@@ -61,8 +66,8 @@ pub(crate) struct AgentChecks {
 pub(crate) struct ChecksExpired {
     /// Has trouble reached its announced end?
     pub(crate) has_trouble_ended: bool,
-    /// The newest of the checks that have fallen silent and were removed.
-    pub(crate) silent: Option<Check>,
+    /// The checks that have fallen silent and were removed, the newest last.
+    pub(crate) silent: Vec<Check>,
 }
 
 impl Checks {
@@ -106,7 +111,34 @@ impl Checks {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.agents.is_empty()
+        self.agents.is_empty() && self.expired.is_empty()
+    }
+
+    /// The pace of each check, in the order of [`Self::iter`], and the expired statuses. `None` if there is neither.
+    pub(crate) fn paces(&self) -> Option<(Vec<Pace>, &ExpiredStatuses)> {
+        let paces = || self.iter().map(|(_, check)| check.pace);
+        let has_any = !self.expired.is_empty() || paces().any(|pace| !pace.is_none());
+        has_any.then(|| (paces().collect(), &self.expired))
+    }
+
+    /// Takes the result of [`Self::paces`]. Checks beyond the end of `paces` get none.
+    pub(crate) fn set_paces(&mut self, (paces, expired): (Vec<Pace>, ExpiredStatuses)) {
+        let mut paces = paces.into_iter();
+        self.iter_mut()
+            .for_each(|check| check.pace = paces.next().unwrap_or_default());
+        self.expired = expired;
+    }
+
+    /// The last status of a check with its pace, even if it has expired.
+    pub(crate) fn last_status(&self, agent_id: &str, check_id: &str) -> Option<(Status, Pace)> {
+        match self
+            .agents
+            .get(agent_id)
+            .and_then(|agent| agent.get(check_id))
+        {
+            Some(check) => Some((check.status()?, check.pace)),
+            None => self.expired.get(agent_id, check_id),
+        }
     }
 
     /// Upper limit for the size in memory and in a row, in bytes.
@@ -291,11 +323,11 @@ impl AgentChecks {
     }
 
     /// Would `new` be one open check too many at `now_ms`?
-    pub(crate) fn is_full_for(&self, new: &Check, freshness_ms: i64, now_ms: i64) -> bool {
+    pub(crate) fn is_full_for(&self, new: &Check, lifetimes: &Lifetimes, now_ms: i64) -> bool {
         let others = self.checks.iter().filter(|check| check.id != new.id);
-        is_open_trouble(new, freshness_ms, now_ms)
+        is_open_trouble(new, lifetimes, now_ms)
             && others
-                .filter(|check| is_open_trouble(check, freshness_ms, now_ms))
+                .filter(|check| is_open_trouble(check, lifetimes, now_ms))
                 .count()
                 >= MAX_CHECKS
     }
@@ -306,6 +338,10 @@ impl AgentChecks {
             Ok(at) => self.checks[at] = new,
             Err(at) => self.checks.insert(at, new),
         }
+    }
+
+    pub(crate) fn retain(&mut self, is_kept: impl Fn(&Check) -> bool) {
+        self.checks.retain(is_kept);
     }
 
     /// Call this before `new` is stored. If it says "normal" and names no finding, it ends all that are older.
@@ -324,13 +360,13 @@ impl AgentChecks {
     pub(crate) fn expire(
         &mut self,
         normal: Option<StoredValue>,
-        freshness_ms: i64,
+        lifetimes: &Lifetimes,
         now_ms: i64,
     ) -> ChecksExpired {
-        let expired = self.remove_expired(normal, freshness_ms, now_ms);
+        let expired = self.remove_expired(normal, lifetimes, now_ms);
         let had_end =
             |check: &&Check| matches!(check.validity, Validity::EndsAt(_) | Validity::EndedAt(_));
-        if let Some(ended) = expired.silent.as_ref().filter(had_end) {
+        if let Some(ended) = expired.silent.last().filter(had_end) {
             let next = (ended.observed_at_ms, ended.sequence.saturating_add(1));
             self.removed = self.removed.max(Some(next));
         }
@@ -342,14 +378,14 @@ impl AgentChecks {
     pub(crate) fn remove_expired(
         &mut self,
         normal: Option<StoredValue>,
-        freshness_ms: i64,
+        lifetimes: &Lifetimes,
         now_ms: i64,
     ) -> ChecksExpired {
         let mut has_trouble_ended = false;
         for check in &mut self.checks {
             has_trouble_ended |= check.end_if_due(normal, now_ms);
         }
-        let is_expired = |check: &Check| check.expiry_ms(freshness_ms) <= now_ms;
+        let is_expired = |check: &Check| check.expiry_ms(lifetimes) <= now_ms;
         let alerts = self
             .checks
             .iter()
@@ -364,7 +400,8 @@ impl AgentChecks {
         let silent = self
             .checks
             .extract_if(.., |check| is_expired(check) || is_overtaken(check));
-        let silent = silent.max_by_key(|check| {
+        let mut silent = Vec::from_iter(silent);
+        silent.sort_by_key(|check| {
             (
                 check.observed_at_ms,
                 check.is_alert(),
@@ -372,7 +409,7 @@ impl AgentChecks {
                 check.has_ended(),
             )
         });
-        self.removed = self.removed.max(silent.as_ref().map(Check::order));
+        self.removed = self.removed.max(silent.last().map(Check::order));
         while self.checks.len() > MAX_CHECKS {
             let oldest = (0..self.checks.len())
                 .min_by_key(|at| (self.checks[*at].is_trouble, self.checks[*at].order()));
@@ -399,6 +436,6 @@ pub(crate) fn finding_id(name: &str) -> String {
     )
 }
 
-fn is_open_trouble(check: &Check, freshness_ms: i64, now_ms: i64) -> bool {
-    check.is_trouble && check.expiry_ms(freshness_ms) > now_ms
+fn is_open_trouble(check: &Check, lifetimes: &Lifetimes, now_ms: i64) -> bool {
+    check.is_trouble && check.expiry_ms(lifetimes) > now_ms
 }

@@ -160,7 +160,7 @@ fn the_built_in_mail_says_how_to_release_a_held_alarm() {
     let mut held = state();
     held.why = Some(format!(
         "UNDER_ATTACK {}",
-        common::schema::ObjectState::HELD
+        "is held until an operator releases it"
     ));
     for (states, expected) in [
         (vec![held.clone()], "choose Release on its page"),

@@ -82,7 +82,9 @@ async fn the_page_is_not_calm_when_nothing_is() -> Result<()> {
         says("warning", "Emails cannot be sent", "Emails cannot be sent").await?;
 
         // The override comes before the attack, so there is neither a transition nor an incident.
-        let order = json!({"objects": ["shop.example"], "action": "SET_STATE", "verdict": "CLEAR"});
+        let order = json!({
+            "objects": ["shop.example"], "action": "SET_STATE", "verdict": "CLEAR", "expires_in": "never",
+        });
         let set = api
             .request(Method::PATCH, "/v1/objects?wait=30s", Some(&order))
             .await?;

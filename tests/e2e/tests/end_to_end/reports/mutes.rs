@@ -78,7 +78,8 @@ async fn a_mute_ends_alarms_everywhere_and_survives_a_kill_and_a_restore() -> Re
         wait_for_alarms(&c, 0, TIMEOUT).await?;
 
         call(&c, Method::DELETE, "/v1/agents/noisy/mute?wait=30s", Value::Null).await?;
-        wait_for_alarms(&c, objects + 1, TIMEOUT).await?;
+        // The end of a mute raises no ended alarm again: only the site that never had one is in alarm.
+        wait_for_alarms(&c, 1, TIMEOUT).await?;
         let said = audit(app, &["verify"]).await?;
         ensure!(!said.contains("not checked"), "{said}");
         Ok(())

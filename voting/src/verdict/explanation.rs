@@ -1,0 +1,136 @@
+//! The parts of a state that are not stored, because they depend on the rules and the time: the reason for its verdict, and the
+//! same in words.
+
+use common::{
+    process::panics,
+    schema::{Fields, Verdict as _, VerdictReason},
+};
+use itertools::Itertools as _;
+
+use crate::{
+    object::{CurrentState, MAX_WHY_BYTES, Object, parts::GracePeriod, verdict_at, verdict_index},
+    scenario::{Scenario, judge::Judge},
+    votes::StoredVote,
+};
+
+#[derive(Default)]
+pub(crate) struct Explanation {
+    pub(crate) reason: Option<VerdictReason>,
+    pub(crate) why: Option<String>,
+    pub(crate) kept_until_ms: Option<i64>,
+    pub(crate) fields: Option<Fields>,
+    /// May `fields` be incomplete, because the schema of a stored report is unknown?
+    pub(crate) lacks_fields: bool,
+}
+
+impl<S: Scenario> Object<S> {
+    /// The explanation is empty while the scenario cannot read all fresh reports, because it could be wrong.
+    #[inline]
+    pub(crate) fn explain(
+        &self,
+        scenario: Judge<'_, S>,
+        object_id: &str,
+        now_ms: i64,
+    ) -> Explanation {
+        if self.awaits_schema(scenario) {
+            return Explanation::default();
+        }
+        let fields = panics::catch(|| scenario.fields(object_id, &self.case(scenario, now_ms)));
+        let reason = panics::catch(|| self.conclude(scenario, now_ms).2).ok();
+        let kept = self
+            .grace
+            .as_deref()
+            .filter(|_| reason == Some(VerdictReason::KeptAfterOutage));
+        Explanation {
+            reason,
+            why: self
+                .current
+                .as_ref()
+                .and_then(|current| self.describe(reason, current, scenario, now_ms)),
+            kept_until_ms: kept.and_then(GracePeriod::last_end_ms),
+            fields: fields.ok().filter(|fields| !fields.is_empty()),
+            lacks_fields: false,
+        }
+    }
+
+    /// Does the scenario read reports, and is the schema of a fresh one still unknown?
+    #[inline(always)]
+    pub(crate) fn awaits_schema(&self, scenario: Judge<'_, S>) -> bool {
+        S::READS_REPORTS
+            && self
+                .votes
+                .iter()
+                .any(|vote| vote.counted && scenario.awaits_schema_of(&vote))
+    }
+
+    /// The reason in words. The rule's own words follow only if the rule gives the same verdict.
+    #[inline]
+    fn describe(
+        &self,
+        reason: Option<VerdictReason>,
+        current: &CurrentState,
+        scenario: Judge<'_, S>,
+        now_ms: i64,
+    ) -> Option<String> {
+        let step = match reason {
+            Some(VerdictReason::Held) => {
+                let held = self.held_alarm(&scenario)?;
+                Some(format!(
+                    "{} is held until an operator releases it",
+                    held.name()
+                ))
+            }
+            _ if self.override_.is_some() => return None,
+            Some(VerdictReason::Dismissed) => self.describe_dismissal(&scenario),
+            Some(VerdictReason::KeptAfterOutage) => Some(
+                "kept after an outage, until the agents have had time to report again".to_owned(),
+            ),
+            Some(VerdictReason::AlertStillOpen) => name_agents(
+                "kept while an agent reports the problem; alert ended",
+                self.witnesses_with_ended_alerts(),
+            ),
+            _ => return self.why(current, scenario, now_ms),
+        };
+        let (verdict, basis) = self.apply_rule(scenario, now_ms).decision.parts();
+        let is_same = self.has_state(verdict.map(verdict_index), basis);
+        joined(
+            step,
+            is_same
+                .then(|| self.why(current, scenario, now_ms))
+                .flatten(),
+        )
+    }
+
+    /// The explanation in a state: the scenario's reason for the verdict, the events behind it, and the votes that are
+    /// missing or do not count.
+    #[inline]
+    fn why(&self, current: &CurrentState, scenario: Judge<'_, S>, now_ms: i64) -> Option<String> {
+        let verdict = current.verdict.and_then(verdict_at::<S::Verdict>);
+        let why = panics::catch(|| scenario.why(&self.case(scenario, now_ms), verdict));
+        let mut why = why.unwrap_or_default();
+        if let Some(why) = &mut why {
+            why.truncate(why.floor_char_boundary(MAX_WHY_BYTES));
+        }
+        let events = self.checks.as_ref().and_then(|_| self.describe_events());
+        let silent = verdict
+            .is_none()
+            .then(|| name_agents("no longer reporting", self.silent_witnesses()));
+        let why = joined(joined(why, events), silent.flatten());
+        joined(why, self.exclusions.as_ref().and_then(|all| all.describe()))
+    }
+}
+
+/// As in `no longer reporting: berlin, paris`; `None` without votes.
+fn name_agents<'v>(label: &str, votes: impl Iterator<Item = StoredVote<'v>>) -> Option<String> {
+    let list = votes.map(|vote| vote.agent_id()).join(", ");
+    let list = &list[..list.floor_char_boundary(MAX_WHY_BYTES)];
+    (!list.is_empty()).then(|| format!("{label}: {list}"))
+}
+
+#[inline]
+fn joined(first: Option<String>, second: Option<String>) -> Option<String> {
+    match (first, second) {
+        (Some(first), Some(second)) => Some(format!("{first}; {second}")),
+        (first, second) => first.or(second),
+    }
+}
