@@ -282,8 +282,14 @@ impl<S: Scenario> Object<S> {
 
     /// Is any problem report awaited?
     pub(crate) fn awaits_problem(&self) -> bool {
-        self.grace
-            .as_ref()
-            .is_some_and(|grace| grace.awaited.values().any(|vote| vote.check.is_trouble))
+        self.awaited_problems().next().is_some()
+    }
+
+    /// The problem reports that have expired only because of an outage.
+    pub(super) fn awaited_problems(&self) -> impl Iterator<Item = &Check> {
+        let awaited = self.grace.iter().flat_map(|grace| grace.awaited.values());
+        awaited
+            .map(|vote| &vote.check)
+            .filter(|check| check.is_trouble)
     }
 }

@@ -79,7 +79,8 @@ impl<S: Scenario> Object<S> {
             .counted_checks()
             .into_iter()
             .map(|(_, check)| check)
-            .filter(|check| check.is_trouble);
+            .filter(|check| check.is_trouble)
+            .chain(self.awaited_problems().cloned());
         let Some(problem) = problems.max_by_key(seriousness::<S>) else {
             return false;
         };

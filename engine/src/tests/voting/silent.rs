@@ -247,6 +247,24 @@ fn the_end_of_one_alert_closes_no_alarm_that_another_monitor_still_reports() {
 }
 
 #[test]
+fn an_outage_closes_no_alarm_that_only_one_monitor_still_reports() {
+    for (reports_again, verdict) in [(true, "UNDER_ATTACK"), (false, "CLEAR")] {
+        let mut site = Site::new(1);
+        site.fire("ab", 2);
+        site.end_alert("b");
+        site.fire("a", 2);
+        site.0.outage_until(site.0.now_ms() + 6 * MINUTE);
+        site.wait(30 * SECOND);
+        assert_eq!(site.state().verdict, "UNDER_ATTACK");
+        match reports_again {
+            true => site.fire("a", 10),
+            false => site.wait(10 * MINUTE),
+        }
+        assert_eq!(site.state().verdict, verdict);
+    }
+}
+
+#[test]
 fn a_withdrawn_alert_leaves_its_monitor_silent() {
     let mut site = Site::new(1);
     site.resolve("c", "probe");
