@@ -255,7 +255,7 @@ impl Run {
             findings.push(Finding::new(Class::Wrong, "healing", what));
         }
         self.found(findings);
-        let verified = verify::run(&self.world.app).await?;
+        let verified = verify::run(&self.world.app, self.world.earlier.is_some()).await?;
         self.found(verified);
         let states = self.world.state_dirs()?;
         let mut checker = self.checker.take().context("the checker is at work")?;

@@ -39,7 +39,8 @@ const IN_EVENTS: [fn(&mut IncidentEvent); 10] = [
 ];
 
 /// `verify` must confirm all that was published, unless its reports were cut off, and must confirm no planted mistake.
-pub(crate) async fn run(app: &Application) -> Result<Vec<Finding>> {
+/// Beside an earlier release, which decides by other rules, it must only find no difference.
+pub(crate) async fn run(app: &Application, has_earlier_release: bool) -> Result<Vec<Finding>> {
     let verify = async |more: &[&str]| {
         let skew = format!("--max-skew={}ms", crate::world::MAX_SKEW.as_millis());
         let arguments = [&["verify", "--since", "7d", &skew], more].concat();
@@ -49,8 +50,14 @@ pub(crate) async fn run(app: &Application) -> Result<Vec<Finding>> {
     };
     let (code, said) = verify(&[]).await?;
     let mut unchecked = said.lines().filter(|line| line.starts_with("Not checked"));
-    if code != Some(0) || unchecked.any(|line| !line.contains("topic was cut")) {
+    let is_excused = |line: &str| {
+        line.contains("topic was cut") || has_earlier_release && line.contains("earlier release")
+    };
+    if code != Some(0) || !unchecked.all(is_excused) {
         return Ok(vec![Finding::new(Class::Wrong, "verify", said)]);
+    }
+    if has_earlier_release {
+        return Ok(Vec::new());
     }
     let names = app.names();
     let (states, in_states) = copy(app, &names.states, STATE, &IN_STATES).await?;

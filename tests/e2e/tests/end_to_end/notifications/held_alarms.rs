@@ -121,7 +121,7 @@ async fn a_team_has_its_alarm_until_an_operator_releases_it() -> Result<()> {
         list_is(&api, "?field=team:shop", "").await?;
         let text = catcher.wait_for_count(2, TIMEOUT).await?[1].text();
         ensure!(
-            text.contains("web-1 is CLEAN") && text.contains("released by ann"),
+            text.contains("web-1 was dismissed") && text.contains("released by ann"),
             "{text}"
         );
         let path = format!("/v1/incidents/{}", incident.id);

@@ -41,13 +41,16 @@ async fn an_operator_sees_agents_mutes_one_and_withdraws_a_vote() -> Result<()> 
         shows(browser, "#headline", "Agent waf-2 is muted").await?;
         go_to(browser, "#/objects/shop.example").await?;
         shows(browser, "section[aria-label=Agents] h2", "1 vote, 1 muted").await?;
-        shows(browser, "#panel .past", "a mute or a withdrawal").await?;
+        shows(browser, "#panel", "a mute or a withdrawal").await?;
 
         go_to(browser, "#/agents").await?;
         shows(browser, "[data-key='waf-2']", "Unmute").await?;
         browser.point("[aria-label='Unmute waf-2']", true).await?;
         shows(browser, "#toast", "waf-2 is unmuted").await?;
         go_to(browser, "#/objects/shop.example").await?;
+        // A vote from before the mute does not count again.
+        shows(browser, "section[aria-label=Agents] h2", "1 vote, 1 silent").await?;
+        send(app, [report("shop.example", "waf-2", UnderAttack, 2)].into_iter()).await?;
         shows(browser, "section[aria-label=Agents] h2", "2 votes").await?;
         browser.point(".withdraw", true).await?;
         browser.run("document.querySelector('dialog [name=agent]').value = 'waf-1'", json!([])).await?;
