@@ -154,7 +154,7 @@ pub(super) enum Kind {
 pub(super) struct AlertRule {
     pub(super) time: Option<Selectors>,
     pub(super) began: Selectors,
-    /// True for the end of an alert that is no recovery.
+    /// True if an alert has ended for another reason than a recovery.
     pub(super) withdraw_if: Selectors,
     pub(super) valid_for: Selectors,
     pub(super) valid_from: Selectors,

@@ -121,7 +121,7 @@ struct Loss<'o> {
     at_ms: i64,
     /// The agents that have stopped last.
     agent_ids: Vec<&'o str>,
-    /// Is no voter left?
+    /// Have all voters gone?
     is_of_all: bool,
 }
 
