@@ -26,7 +26,7 @@ use super::identity::{self, InstanceFolder};
 use crate::{
     kafka::transactional::is_refused,
     membership::{
-        Assignment, InstanceId, InstanceRow, InstanceStatus, Plan, PlanRow, VERSION,
+        Assignment, InstanceId, InstanceRow, InstanceStatus, Plan, PlanRow,
         link::{self, Link, MembershipUpdate},
     },
 };
@@ -342,7 +342,7 @@ pub async fn begin_generation(
         writers: Vec::new(),
     };
     let plan = Plan {
-        version: VERSION,
+        version: Plan::version_for(crate::store::OBJECT_LAYOUT),
         number: 1,
         generation: format!("replaced-{}", common::process::time::now_ms()),
         leader: InstanceId::new(),

@@ -8,6 +8,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use common::schema::Capability;
+
 use crate::store::OBJECT_LAYOUT;
 
 pub mod assign;
@@ -307,11 +309,19 @@ impl Cluster {
         })
     }
 
-    /// The lowest layout of all running instances.
+    /// The layout that this instance may write: that of the current plan.
     #[must_use]
     pub fn object_layout(&self) -> u8 {
+        let planned = self.plan.as_ref().map(Plan::layout);
+        planned.unwrap_or_else(|| self.next_layout())
+    }
+
+    /// The layout for the next plan: the lowest of all running instances, unless the current plan has a higher one.
+    fn next_layout(&self) -> u8 {
         let layouts = self.running().map(|row| row.object_layout);
-        layouts.fold(OBJECT_LAYOUT, u8::min)
+        let planned = self.plan.as_ref().map(Plan::layout);
+        let least = planned.unwrap_or(0).max(Capability::PREVIOUS_LAYOUT);
+        layouts.fold(OBJECT_LAYOUT, u8::min).max(least)
     }
 
     /// The rows of the instances that are [too old](InstanceRow::is_too_old), and have not left. They may have crashed.

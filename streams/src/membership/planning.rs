@@ -10,7 +10,7 @@ use super::{
 
 impl Cluster {
     /// Should this instance apply for leadership? If the leader is absent, one instance applies: the first present one
-    /// that supports the version of the current plan.
+    /// that has the layout of the current plan.
     #[must_use]
     pub fn should_take_lead(&self) -> bool {
         if !self.is_announced() || self.newer.is_some() || self.reset {
@@ -24,11 +24,9 @@ impl Cluster {
         }
         // If this instance was the leader before it restarted, it applies again.
         let mine = self.plan.as_ref().is_some_and(|p| p.leader == self.me);
-        let version = self.plan.as_ref().map_or(0, |plan| plan.version);
+        let layout = self.next_layout();
         let mut able = self.members.iter().filter(|(id, member)| {
-            member.row.version >= version
-                && !member.row.is_too_old()
-                && self.is_heard_within(id, leader_replaced_after)
+            member.row.object_layout >= layout && self.is_heard_within(id, leader_replaced_after)
         });
         mine || able.next().is_some_and(|(first, _)| *first == self.me)
     }
@@ -55,11 +53,11 @@ impl Cluster {
         if self.newer.is_some() || self.reset {
             return None;
         }
-        let present = self.present();
+        let (present, layout) = (self.present(), self.next_layout());
         let able: BTreeMap<&InstanceId, &InstanceRow> = present
             .iter()
             .filter(|(_, row)| row.version <= VERSION && !row.transactional_ids.is_empty())
-            .filter(|(_, row)| !row.is_too_old())
+            .filter(|(_, row)| row.object_layout >= layout)
             .map(|(id, row)| (id, *row))
             .collect();
         let members: BTreeMap<InstanceId, String> = able
@@ -75,6 +73,7 @@ impl Cluster {
         let is_unchanged = before.iter().map(|b| &b.share).eq(&shares);
         if let Some(plan) = &self.plan
             && plan.members == members
+            && plan.layout() == layout
             && plan.tasks.len() == partitions as usize
             && is_unchanged
             && !self.is_led_by_another()
@@ -90,7 +89,7 @@ impl Cluster {
             })
             .collect();
         Some(Plan {
-            version: VERSION,
+            version: Plan::version_for(layout),
             number,
             generation: self
                 .plan

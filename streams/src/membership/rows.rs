@@ -17,8 +17,10 @@ pub type InstanceId = String;
 /// Number of a plan. Each new plan has a higher number, until the application is reset.
 pub type PlanNumber = u64;
 
-/// Version of the rows that this program writes.
+/// Version of the instance rows that this program writes.
 pub const VERSION: u32 = 1;
+/// The layout of plans with version 1. Its release reads no other version.
+const LAYOUT_OF_VERSION_1: u8 = 17;
 
 /// The row of an instance in the topic `instances`, keyed by its id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,7 +93,8 @@ pub struct TaskRow {
 /// The current plan: the last row in the topic `plans`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// Version of the row format.
+    /// The [layout](Self::layout) that instances may write. An instance with a lower one does not read the plan, so it neither owns
+    /// a partition nor leads.
     pub version: u32,
     /// Number of the plan.
     pub number: PlanNumber,
@@ -131,6 +134,22 @@ pub struct PossibleWriter {
     pub instance: InstanceId,
     /// The transactional id.
     pub transactional_id: String,
+}
+
+impl Plan {
+    /// The version of a plan that allows this layout.
+    pub(crate) fn version_for(layout: u8) -> u32 {
+        match layout {
+            ..=LAYOUT_OF_VERSION_1 => 1,
+            _ => layout.into(),
+        }
+    }
+
+    /// The layout that instances may write. No later plan has a lower one, because such rows may already be stored.
+    pub(crate) fn layout(&self) -> u8 {
+        let layout = u8::try_from(self.version).unwrap_or(u8::MAX);
+        layout.max(LAYOUT_OF_VERSION_1)
+    }
 }
 
 impl InstanceRow {
@@ -274,7 +293,7 @@ impl PlanRow {
             generation: Option<String>,
         }
         let envelope: Envelope = serde_json::from_slice(json)?;
-        if envelope.version > VERSION {
+        if envelope.version > Plan::version_for(OBJECT_LAYOUT) {
             return Ok(Self::Newer {
                 version: envelope.version,
                 number: envelope.number,
@@ -301,9 +320,9 @@ mod tests {
         );
         assert!(row.tasks.is_empty() && row.transactional_ids.is_empty());
 
-        let plan = r#"{"version":2,"number":41,"tasks":"something new"}"#;
+        let plan = r#"{"version":200,"number":41,"tasks":"something new"}"#;
         let newer = |generation| PlanRow::Newer {
-            version: 2,
+            version: 200,
             number: 41,
             generation,
         };

@@ -194,6 +194,21 @@ impl Service {
         Ok(())
     }
 
+    /// Stops the service with SIGTERM, and starts `program` in its place, as an upgrade does.
+    ///
+    /// # Errors
+    /// The service does not end, or the program cannot be started.
+    pub async fn replace_with(&mut self, program: &str) -> Result<()> {
+        self.terminate().await?;
+        program.clone_into(&mut self.plan.program);
+        self.restart().await
+    }
+
+    /// Name or path of the executable.
+    pub fn program(&self) -> &str {
+        &self.plan.program
+    }
+
     /// The last lines of the log, for error messages.
     pub fn end_of_log(&self) -> String {
         let path = self.log.path();

@@ -8,6 +8,8 @@ use parking_lot::Mutex;
 use crate::now_ms;
 use crate::world::World;
 
+const PROGRAM: &str = "state-service";
+
 /// An instance of the service. This value also exists while the process of the instance is stopped.
 pub struct Instance {
     /// Name of the instance, which is also its instance id.
@@ -45,7 +47,7 @@ impl Instance {
             .earlier
             .as_ref()
             .filter(|_| world.instances.is_empty());
-        let program = earlier.map_or("state-service".into(), |path| path.to_string_lossy());
+        let program = earlier.map_or(PROGRAM.into(), |path| path.to_string_lossy());
         let service = world
             .app
             .start(&program, name, &flags, &disk.environment())?;
@@ -68,11 +70,29 @@ impl Instance {
         *self.api.lock() = None;
     }
 
-    /// Waits until the instance is ready, and then marks it as usable again.
+    /// Replaces the program of an earlier release with the current one.
+    ///
+    /// # Errors
+    /// The instance does not end, or does not become ready.
+    pub async fn upgrade(&self, world: &World) -> Result<()> {
+        let mut service = self.service.lock().await;
+        if service.program() != PROGRAM {
+            self.hide();
+            service.replace_with(PROGRAM).await?;
+        }
+        self.show(world, &mut service).await
+    }
+
+    /// Waits until the instance is ready, and then marks it as usable again. An instance of an earlier release is upgraded if it asks
+    /// for that, which it does if it has been away for too long.
     ///
     /// # Errors
     /// The instance is not ready in time, although all brokers were running.
-    pub async fn show(&self, world: &World, service: &Service) -> Result<()> {
+    pub async fn show(&self, world: &World, service: &mut Service) -> Result<()> {
+        if service.program() != PROGRAM && asks_for_upgrade(service).await {
+            println!("{} was away for too long, and is upgraded", self.name);
+            service.replace_with(PROGRAM).await?;
+        }
         loop {
             let from_ms = now_ms();
             match service.ready().await {
@@ -84,4 +104,17 @@ impl Instance {
         *self.api.lock() = Some(service.api().await?);
         Ok(())
     }
+}
+
+/// Waits until the service is ready, or says that its release is too old.
+async fn asks_for_upgrade(service: &Service) -> bool {
+    let look = async || {
+        let response = reqwest::get(format!("{}/readyz", service.url().await?)).await?;
+        let is_ready = response.status().is_success();
+        let asks = response.text().await?.contains("upgrade it");
+        anyhow::ensure!(is_ready || asks, "not ready");
+        Ok(asks)
+    };
+    let asks = e2e::eventually("the instance has read the plan", e2e::TIMEOUT, look).await;
+    asks.unwrap_or(false)
 }

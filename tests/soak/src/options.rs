@@ -43,7 +43,7 @@ pub struct Options {
     /// Instances of the service
     #[arg(long, env = "SOAK_INSTANCES", value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(2..=16))]
     pub instances: u16,
-    /// Run this `state-service` of an earlier release as the first instance, as during an upgrade
+    /// Run this `state-service` of an earlier release as the first instance, and upgrade that for a last round
     #[arg(long, env = "SOAK_BESIDE", value_name = "FILE", value_parser = |path: &str| std::fs::canonicalize(path))]
     pub beside: Option<PathBuf>,
     /// Write half of the ordinary reports to a foreign topic, which the instances copy, and add its faults

@@ -21,6 +21,8 @@ use crate::{faults::outage, verify};
 
 /// Time limit for processing all written records after the faults are over.
 const REST: Duration = Duration::from_secs(60);
+/// For how long faults are injected after the instance of an earlier release was upgraded.
+const AFTER_UPGRADE: Duration = Duration::from_secs(20);
 
 struct Run {
     world: Arc<World>,
@@ -87,6 +89,12 @@ impl Run {
                 .break_things(&mut plan, left, usize::from(options.overlap))
                 .await?;
             self.report.seconds = spent.as_secs();
+            self.check().await?;
+        }
+        if self.world.earlier.is_some() && self.findings.is_empty() {
+            self.world.writer.go();
+            self.world.instances[0].upgrade(&self.world).await?;
+            self.break_things(&mut plan, AFTER_UPGRADE, 1).await?;
             self.check().await?;
         }
         self.end().await

@@ -158,11 +158,15 @@ impl World {
         for number in 0..options.instances {
             let name = format!("i{number}");
             let instance = Instance::start(&world, &name, usize::from(number)).await?;
+            if number == 0 && world.earlier.is_some() {
+                // As in an upgrade, the earlier release runs first.
+                instance.service.lock().await.ready().await?;
+            }
             world.instances.push(instance);
         }
         for instance in &world.instances {
-            let service = instance.service.lock().await;
-            instance.show(&world, &service).await?;
+            let mut service = instance.service.lock().await;
+            instance.show(&world, &mut service).await?;
         }
         if options.source_topic {
             world.wait_for_copier(&foreign).await?;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::{assign::Placement, *};
 use crate::store::OBJECT_LAYOUT;
 
-const PREVIOUS_LAYOUT: u8 = common::schema::Capability::PREVIOUS_LAYOUT;
+const PREVIOUS_LAYOUT: u8 = Capability::PREVIOUS_LAYOUT;
 
 const RULES: AssignmentRules = AssignmentRules {
     standbys: 0,
@@ -291,24 +291,47 @@ fn a_plan_of_another_generation_means_a_reset() {
 
 #[test]
 fn an_instance_that_cannot_read_the_plan_does_not_block_the_election() {
-    // The versions of a and of the plan, and whether c replaces b, the absent leader.
+    // The layouts of a and of the plan, and whether c replaces b, the absent leader.
     for (of_a, of_plan, leads) in [
-        (VERSION, VERSION, false),
-        (VERSION - 1, VERSION, true),
-        (VERSION - 1, VERSION - 1, false),
+        (OBJECT_LAYOUT, OBJECT_LAYOUT, false),
+        (OBJECT_LAYOUT - 1, OBJECT_LAYOUT, true),
+        (OBJECT_LAYOUT - 1, OBJECT_LAYOUT - 1, false),
     ] {
         let mut c = cluster("c", &[]);
         let mut plan = cluster("b", &["c"]).next_plan(2).unwrap();
-        plan.version = of_plan;
+        plan.version = Plan::version_for(of_plan);
         c.on_plan(PlanRow::Known(Box::new(plan)));
         for beat in 2..10 {
             let mut old = row("a", beat);
-            old.version = of_a;
+            old.object_layout = of_a;
             c.on_row("a", Some(old));
             c.on_row("c", Some(row("c", beat)));
         }
         assert_eq!(c.should_take_lead(), leads, "{of_a} {of_plan}");
     }
+}
+
+#[test]
+fn an_old_instance_that_returns_after_the_new_layout_was_allowed_gets_no_partition() {
+    let of_b = |status| InstanceRow {
+        object_layout: OBJECT_LAYOUT - 1,
+        status,
+        ..row("b", 1)
+    };
+    let mut cluster = cluster("a", &[]);
+    let mut plan_after = |status| {
+        cluster.on_row("b", Some(of_b(status)));
+        if let Some(plan) = cluster.next_plan(4) {
+            cluster.on_plan(PlanRow::read(&serde_json::to_vec(&plan).unwrap()).unwrap());
+        }
+        let plan = cluster.plan().unwrap();
+        (plan.members.len(), cluster.object_layout(), plan.version)
+    };
+    // Release 0.10 reads only version 1.
+    assert_eq!(plan_after(InstanceStatus::Present), (2, 17, 1));
+    let upgraded = (1, OBJECT_LAYOUT, u32::from(OBJECT_LAYOUT));
+    assert_eq!(plan_after(InstanceStatus::Left), upgraded);
+    assert_eq!(plan_after(InstanceStatus::Present), upgraded);
 }
 
 #[test]

@@ -149,7 +149,7 @@ async fn on_instance(world: &World, step: &Step, done: &mut Done) -> Result<()> 
     let told = act(&scene, &mut service).await;
     let healed = async {
         let told = told?;
-        victim.show(world, &service).await?;
+        victim.show(world, &mut service).await?;
         shares(world, &victim.name).await?;
         flowing(world, &scene.owned).await?;
         anyhow::Ok(told)

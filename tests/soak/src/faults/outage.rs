@@ -27,7 +27,7 @@ pub(crate) async fn act(world: &World, of_service: bool, lasts: Duration) -> Res
         }
         for instance in &world.instances {
             instance
-                .show(world, &*instance.service.lock().await)
+                .show(world, &mut *instance.service.lock().await)
                 .await?;
         }
     } else {

@@ -75,7 +75,7 @@ pub(super) async fn join(world: &World, name: &str, step: &Step) -> Result<Told>
     let at = Instant::now();
     let newcomer = Instance::start(world, name, usize::try_from(step.variant)?).await?;
     let mut service = newcomer.service.lock().await;
-    newcomer.show(world, &service).await?;
+    newcomer.show(world, &mut service).await?;
     let api = service.api().await?;
     let look = async || {
         let cluster = api.cluster().await?;
