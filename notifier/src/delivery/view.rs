@@ -3,7 +3,7 @@
 use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 
 use common::schema::{
-    Basis, Evidence, ObjectState, PER_SECOND, Severity, VerdictReason,
+    Basis, Evidence, ObjectState, PER_SECOND, Severity,
     number::{label, readable},
     urls::{has_query, hide_queries},
     with_unit,
@@ -117,15 +117,14 @@ struct ObjectData {
     /// For a webhook: the label `severity`, and the labels of the routes.
     labels: BTreeMap<String, String>,
     verdict: String,
-    /// The verdict, or why it is not known whether the problem goes on: `AGENTS SILENT`, `AGENTS DISAGREE`, `ALARM EXPIRED` or `DISMISSED`.
+    /// The verdict, or why it is not known whether the problem goes on: `AGENTS SILENT`, `AGENTS DISAGREE`, `ALARM EXPIRED`,
+    /// `ALERTS ENDED` or `DISMISSED`.
     title: String,
     colour: &'static str,
     /// Is the incident over?
     is_over: bool,
     /// Does the alarm stay until an operator releases it?
     is_held: bool,
-    /// Is the object normal only because its monitors have ended their alerts?
-    has_only_ended_alerts: bool,
     /// For a pager: must the alert only be acknowledged?
     is_acknowledgement: bool,
     /// The verdict that the recipient was told last.
@@ -441,7 +440,6 @@ impl ObjectData {
             colour: colour(&state.verdict, item.level(), state.severity),
             is_over,
             is_held: state.is_held() && !is_over,
-            has_only_ended_alerts: is_over && state.reason == Some(VerdictReason::AlertsEnded),
             is_acknowledgement: item.is_acknowledgement,
             known: item.known.as_deref().map(words),
             when: match (is_over, &before) {

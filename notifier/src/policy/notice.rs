@@ -4,6 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use common::schema::{
     AgentFinding, Basis, Evidence, IncidentDetails, ObjectState, Severity, Taken, UNDETERMINED,
+    VerdictReason,
 };
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
@@ -517,6 +518,7 @@ impl NoticeItem {
     pub(crate) fn votes(&self) -> (Option<usize>, usize) {
         match (self.state.basis, self.agents) {
             (Basis::Votes, (0, all)) => (None, all),
+            (_, (_, all)) if self.is_dismissed() => (None, all),
             (_, (agree, all)) => (Some(agree), all),
         }
     }
@@ -536,11 +538,17 @@ impl NoticeItem {
         self.state.is_released() && self.level() == Level::Normal && self.state.verdict != OVER
     }
 
+    /// Is the object normal only because its monitors have ended their alerts? They also do that when they go blind.
+    fn has_only_ended_alerts(&self) -> bool {
+        self.state.reason == Some(VerdictReason::AlertsEnded) && self.level() == Level::Normal
+    }
+
     /// The verdict in words, or why it is not known whether the problem goes on.
     pub(crate) fn title(&self) -> String {
         match (&self.lost_alarm, self.state.basis) {
             (None, _) if self.is_dismissed() => "DISMISSED".to_owned(),
             (None, _) if self.has_expired => "ALARM EXPIRED".to_owned(),
+            (None, _) if self.has_only_ended_alerts() => "ALERTS ENDED".to_owned(),
             (None, _) => self.state.verdict.replace('_', " "),
             (Some(_), Basis::Tie) => "AGENTS DISAGREE".to_owned(),
             (Some(_), _) => "AGENTS SILENT".to_owned(),

@@ -36,7 +36,7 @@ impl<S: Scenario> Object<S> {
             return Explanation::default();
         }
         let fields = panics::catch(|| scenario.fields(object_id, &self.case(scenario, now_ms)));
-        let reason = panics::catch(|| self.conclude(scenario, now_ms).2).ok();
+        let reason = panics::catch(|| self.reason(scenario, now_ms)).ok();
         let kept = self
             .grace
             .as_deref()
@@ -50,6 +50,16 @@ impl<S: Scenario> Object<S> {
             kept_until_ms: kept.and_then(GracePeriod::last_end_ms),
             fields: fields.ok().filter(|fields| !fields.is_empty()),
             lacks_fields: false,
+        }
+    }
+
+    /// The chain's reason. Whether all votes are ends of alerts changes no verdict, so it is not found out for each report.
+    fn reason(&self, scenario: Judge<'_, S>, now_ms: i64) -> VerdictReason {
+        match self.conclude(scenario, now_ms).2 {
+            VerdictReason::Rule if self.is_normal() && self.has_only_ended_alerts() => {
+                VerdictReason::AlertsEnded
+            }
+            reason => reason,
         }
     }
 

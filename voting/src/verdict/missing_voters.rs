@@ -42,10 +42,7 @@ impl<S: Scenario> Object<S> {
     ) -> Ruling<S::Verdict> {
         let is_normal = ruling.decision.is_normal();
         if self.trouble.is_empty() && !self.awaits_problem() {
-            return match is_normal && self.has_only_ended_alerts() {
-                true => Ruling::new(ruling.decision, VerdictReason::AlertsEnded),
-                false => ruling,
-            };
+            return ruling;
         }
         if self.checks.is_some()
             && self.is_alert_still_open(scenario, now_ms)
@@ -150,7 +147,7 @@ impl<S: Scenario> Object<S> {
     }
 
     /// Are there votes, and does none of them report health?
-    fn has_only_ended_alerts(&self) -> bool {
+    pub(super) fn has_only_ended_alerts(&self) -> bool {
         let mut counted = self.votes.iter().filter(|vote| vote.counted).peekable();
         self.checks.is_some()
             && counted.peek().is_some()

@@ -247,6 +247,21 @@ fn the_end_of_one_alert_closes_no_alarm_that_another_monitor_still_reports() {
 }
 
 #[test]
+fn ended_alerts_stay_the_reason_after_their_incident_is_over() {
+    let mut site = Site::new(1);
+    site.fire("ab", 2);
+    for _ in 0..30 {
+        site.end_alert("ab");
+        site.wait(30 * SECOND);
+    }
+    let state = site.state();
+    assert_eq!(
+        (state.incident, state.reason),
+        (None, Some(VerdictReason::AlertsEnded))
+    );
+}
+
+#[test]
 fn an_outage_closes_no_alarm_that_only_one_monitor_still_reports() {
     for (reports_again, verdict) in [(true, "UNDER_ATTACK"), (false, "CLEAR")] {
         let mut site = Site::new(1);

@@ -620,7 +620,7 @@ fn a_mail_claims_no_recovery_that_no_agent_has_seen() {
         ),
         (
             VerdictReason::AlertsEnded,
-            "CLEAR",
+            "ALERTS ENDED",
             "No monitor reports a problem with web-1 any more",
         ),
         (VerdictReason::Rule, "CLEAR", "web-1 is CLEAR."),

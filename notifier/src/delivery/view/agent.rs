@@ -16,14 +16,17 @@ pub(super) fn sentences(agent: &AgentStatus, item: &NoticeItem, clock: &ZonedClo
     let has_problem = item.level() != Level::Normal;
     match agent.are_enough_left {
         Some(false) => sentences.push("Too few agents count, so no new alarm can begin.".into()),
-        Some(true) if has_problem => sentences.push("Alarms still work.".into()),
+        // An agent can be alone because the others have gone blind.
+        Some(true) if has_problem && item.state.verdict != agents::DISAGREES => {
+            sentences.push("Alarms still work.".into());
+        }
         _ => {}
     }
     if !has_problem {
         return sentences;
     }
     sentences.push(match item.state.verdict.as_str() {
-        agents::DISAGREES => "First, check what it sees, and mute it if it is wrong.".into(),
+        agents::DISAGREES => "It may be right, and the others may be blind or dead. First, check the objects. If it is wrong, mute it.".into(),
         _ => "First, check that it is running and can reach the service. If it follows a log, check that the log is still growing.".into(),
     });
     if item.state.verdict == agents::SILENT {

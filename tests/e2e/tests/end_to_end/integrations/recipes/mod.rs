@@ -172,7 +172,7 @@ impl Trial {
 
     async fn recover(&mut self) -> Result<()> {
         self.set(Health::Fine)?;
-        self.mail("UP").await
+        self.mail("ALERTS ENDED").await
     }
 
     async fn silence(&self) -> Result<()> {
