@@ -3,8 +3,8 @@
 import { amount, h, number, quoted, time, unit, words } from "./show.js";
 
 /**
- * @typedef {{agent_id: string, verdict: ?string, kind: ?string, rate: ?number, at_ms: number}} Finding
- * @typedef {{peak?: ?{kind: ?string, rate: ?number}, details?: ?{cause: ?string, findings: Finding[]}}} Incident
+ * @typedef {{agent_id: string, verdict: ?string, kind: ?string, rate: ?number, at_ms: number, peak_ms?: number}} Finding
+ * @typedef {{peak?: ?{kind: ?string, rate: ?number}, details?: ?{cause: ?string, findings: Finding[], is_about_findings?: boolean, findings_left_out?: number}}} Incident
  * @typedef {{action: string, operator: ?string, note: ?string, target: ?string, expires_at_ms: ?number, is_undo: boolean}} Action
  */
 
@@ -15,7 +15,7 @@ const MAX_KINDS = 3;
 const actor = (name) => h("b", {}, h("bdi", { translate: "no" }, name ?? "somebody"));
 
 /** The strongest attack matters most. Without a rate, the cause that most agents give does. @param {?Incident} [incident] */
-const hasStrongest = (incident) => unit.isRate() && incident?.peak?.rate != null;
+const hasStrongest = (incident) => unit.isRate() && incident?.peak?.rate != null && !incident.details?.is_about_findings;
 
 /** The different findings of an incident, if the agents agree on none of them. @param {?Incident} [incident] */
 export function tiedFindings(incident) {
@@ -41,9 +41,13 @@ export function describeFinding({ agent_id, verdict, kind, rate }) {
 
 /** What the agents have found during an open incident, even if their latest reports say something else. @param {?Incident} [incident] */
 export function findingsSection(incident) {
-  const findings = incident?.details?.findings.filter(({ kind }) => kind).sort((a, b) => a.at_ms - b.at_ms) ?? [];
+  const findings = incident?.details?.findings.filter(({ kind }) => kind) ?? [];
+  // The service lists findings with the worst first, and statuses by agent.
+  if (!incident?.details?.is_about_findings) findings.sort((a, b) => a.at_ms - b.at_ms);
+  const leftOut = incident?.details?.findings_left_out ?? 0;
   return h("section", { "aria-label": "Findings", hidden: !findings.length }, findings.length > 0 && [h("h2", {}, "Findings in this incident"),
-    h("ol", { class: "past" }, findings.map((one) => h("li", {}, time(one.at_ms, "second"), h("span", {}, describeFinding(one)))))]);
+    h("ol", { class: "past" }, findings.map((one) => h("li", {}, time(one.peak_ms ?? one.at_ms, "second"), h("span", {}, describeFinding(one))))),
+    leftOut > 0 && h("p", {}, `Milder or older ones that are not listed: ${number(leftOut)}`)]);
 }
 
 /** @type {Record<string, (target: ?string) => unknown>} */

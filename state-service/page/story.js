@@ -3,7 +3,7 @@
 import { fieldFacts } from "./fields.js";
 import { causeOf, describeAction, describeFinding } from "./findings.js";
 import { endMs } from "./incidents.js";
-import { amount, api, ask, badge, clock, copyButton, duration, fill, h, idText, objectLink, time, words } from "./show.js";
+import { amount, api, ask, badge, clock, copyButton, duration, fill, h, idText, objectLink, quoted, time, words } from "./show.js";
 
 /** The service reads the archive for each story. So the story of an open incident is read again only after this time. */
 const READ_MS = 20_000;
@@ -14,6 +14,7 @@ const name = (text) => h("b", {}, h("bdi", { translate: "no" }, text ?? "somebod
 const STEPS = {
   FIRST_REPORT: ({ agent_id }) => [name(agent_id), " saw it first"],
   BEGAN: () => "the alarm began",
+  VERDICT: ({ verdict, why }) => [`it became ${quoted(verdict)}`, why && [": ", h("bdi", { translate: "no" }, why)]],
   PEAK: ({ rate, kind }) => ["peak: ", [rate != null && amount(rate), kind].filter(Boolean).join(" ")],
   PAUSED: ({ at_ms, until_ms }) => `a pause of ${duration(until_ms - at_ms)}`,
   AGENTS_SILENT: ({ at_ms, until_ms }) => (until_ms ? `the agents were silent for ${duration(until_ms - at_ms)}` : "the agents fell silent"),

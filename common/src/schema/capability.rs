@@ -43,8 +43,9 @@ macro_rules! capabilities {
 capabilities! {
     // Release 0.10.
     PREVIOUS_LAYOUT = 17;
-    /// Rows have the paces of checks, the delays of steady statuses, and which votes are from before a mute.
-    Paces = 18,
+    /// Rows have the paces of checks, the delays of steady statuses, which votes are from before a mute, past findings, and the
+    /// later details of an incident.
+    NewSections = 18,
 }
 
 #[cfg(test)]

@@ -52,7 +52,8 @@ pub use check::{CheckFields, InvalidCheck};
 pub use commands::*;
 pub use fields::{FieldValue, Fields};
 #[doc(inline)]
-pub use incident::details::{ActionKind, AgentFinding, IncidentAction, IncidentDetails};
+pub use incident::details::{ActionKind, IncidentAction, IncidentDetails, VerdictChange};
+pub use incident::findings::AgentFinding;
 #[doc(inline)]
 pub use incident::records::{
     Event, FirstReport, INCIDENT_EVENT, INCIDENT_MESSAGE, Incident, IncidentEvent, IncidentMessage,

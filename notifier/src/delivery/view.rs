@@ -150,6 +150,10 @@ struct ObjectData {
     /// Does `evidence` have a number?
     is_measured: bool,
     findings: Vec<FindingData>,
+    /// The number of findings that are not in `findings`.
+    more_findings: i64,
+    /// The worst new finding, if the message is sent because of a new kind.
+    new_finding: Option<FindingData>,
     /// `false` if the evidence may be outdated; see [`FRESH_MS`]. The subject then does not show it.
     #[serde(skip)]
     is_fresh: bool,
@@ -261,8 +265,9 @@ fn groups(
         };
         let title = item.map(|item| one_line(&item.title()));
         // A notice with changes can also carry reminders. Those get a group of their own.
-        let is_told =
-            |i: &NoticeItem| i.known.as_ref() == Some(&cover.verdict) && i.earlier.is_none();
+        let is_told = |i: &NoticeItem| {
+            i.known.as_ref() == Some(&cover.verdict) && i.earlier.is_none() && !i.summary.is_news()
+        };
         let has_news = !notice.is_reminder && notice.covers.len() > 1;
         let is_known = has_news && cover.is_open && item.is_some_and(is_told);
         let fits = |(group, ..): &(Group, _, _)| {
@@ -389,7 +394,13 @@ fn subject(notice: &Notice, groups: &[Group]) -> String {
             Some(o) if o.is_fresh => o.evidence.as_ref().map(|evidence| format!(", {evidence}")),
             _ => None,
         };
-        format!("{still}{title} {names}{}", detail.unwrap_or_default())
+        let new = group.objects.first().and_then(|o| o.new_finding.as_ref());
+        let detail = match (detail.unwrap_or_default(), new.map(|new| &new.text)) {
+            (detail, None) => detail,
+            (worst, Some(new)) if worst.ends_with(new) => format!(", new: {new}"),
+            (worst, Some(new)) => format!("{worst}; new: {new}"),
+        };
+        format!("{still}{title} {names}{detail}")
     });
     let still = if notice.is_reminder { "STILL " } else { "" };
     one_line(&format!("{still}{}", parts.join("; ")))
@@ -398,15 +409,25 @@ fn subject(notice: &Notice, groups: &[Group]) -> String {
 impl ObjectData {
     fn of(config: &Config, clock: &ZonedClock, item: &NoticeItem, now_ms: i64) -> Self {
         let state = &item.state;
-        let (header, votes) = votes(state, item.counted_ms.unwrap_or(state.since_ms));
+        let has_votes = !item.summary.is_about_findings;
+        let (header, mut votes) = votes(state, item.counted_ms.unwrap_or(state.since_ms));
+        votes.retain(|_| has_votes);
         let why = state.why.as_deref().map(|why| cut_line(why, MAX_WHY_CHARS));
         let unit = one_line(state.unit.as_deref().unwrap_or(PER_SECOND));
-        let amount = |rate| with_unit(thousands(rate), &unit);
+        let amount = |rate| match (has_votes, with_unit(thousands(rate), &unit)) {
+            (true, amount) => amount,
+            // The name of a finding can be a sentence, or end with a number.
+            (false, amount) => format!("({amount})"),
+        };
         let evidence = |measured| evidence(measured, amount);
         let measured = item.evidence.as_ref().and_then(evidence);
         let is_over = item.level() == Level::Normal;
-        let present = item.present.as_ref().and_then(evidence);
-        let is_fresh = is_over || now_ms.saturating_sub(state.since_ms) < FRESH_MS;
+        let present = item
+            .present
+            .as_ref()
+            .filter(|_| has_votes)
+            .and_then(evidence);
+        let is_fresh = is_over || !has_votes || now_ms.saturating_sub(state.since_ms) < FRESH_MS;
         let age = lasted(now_ms.saturating_sub(item.started_ms));
         let since = clock.show(item.changed_ms);
         let started = clock.show(item.started_ms);
@@ -428,6 +449,7 @@ impl ObjectData {
             format!("{count} incident{s}, from {from} to {until}{measured}")
         });
         let about_agent = sentences(item, clock);
+        let findings = FindingData::all(item, clock, amount);
         Self {
             object_id: one_line(&hide_queries(&state.object_id)),
             name: name(&state.object_id),
@@ -462,14 +484,18 @@ impl ObjectData {
                 _ if is_fresh => measured,
                 _ => measured.map(|text| format!("{text} up to {}", clock.show(state.since_ms))),
             },
-            is_measured: rate(&item.evidence).or(rate(&item.present)).is_some(),
-            findings: FindingData::all(&item.findings, clock, amount),
-            agents: agents(state, item.votes()).filter(|_| item.is_object()),
+            is_measured: has_votes && rate(&item.evidence).or(rate(&item.present)).is_some(),
+            more_findings: item.summary.left_out,
+            new_finding: findings.iter().find(|finding| finding.is_new).cloned(),
+            findings,
+            agents: agents(state, item.votes()).filter(|_| item.is_object() && has_votes),
             counted: (item.counted_ms.is_none()).then(|| clock.show(state.since_ms)),
             reason: match &why {
                 _ if !item.is_object() => about_agent.join(" "),
                 Some(why) if state.is_released() => why.clone(),
-                Some(why) if state.is_held() && state.basis == Basis::Votes => why.clone(),
+                Some(why) if (state.is_held() || !has_votes) && state.basis == Basis::Votes => {
+                    why.clone()
+                }
                 Some(why) => format!("{}: {why}", reason(item)),
                 None => reason(item).to_owned(),
             },
@@ -486,7 +512,11 @@ impl ObjectData {
             contact: item.contact.clone(),
             url: link(config, item),
             header,
-            more_votes: item.agents.1.saturating_sub(votes.len()),
+            more_votes: if has_votes {
+                item.agents.1.saturating_sub(votes.len())
+            } else {
+                0
+            },
             votes,
         }
     }
@@ -562,6 +592,9 @@ fn reason(item: &NoticeItem) -> &'static str {
         }
         Basis::Tie => "the agents disagree",
         Basis::NoQuorum => "too few agents report",
+        Basis::Votes if item.summary.is_about_findings && item.level() == Level::Normal => {
+            "its findings have expired or ended"
+        }
         Basis::Votes => "the agents decide",
     }
 }

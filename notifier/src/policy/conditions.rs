@@ -388,7 +388,7 @@ pub(super) fn of_warning(kind: WarningKind, about: &str) -> Condition {
             verdict: "TROUBLE_MISSED",
             message: &[
                 "Agents of {name} reported a problem that raised no alarm.",
-                "Alarms work again. First, check the objects named below.",
+                "Reports that arrive in time raise alarms as usual. First, check the objects named below.",
                 "Cause: {detail}",
             ],
             ..WARNING

@@ -380,6 +380,8 @@ pub(super) fn shorten(state: &mut ObjectState) {
         incident.pauses = Vec::new();
         if let Some(details) = &mut incident.details {
             details.actions = Vec::new();
+            details.changes = Vec::new();
+            details.findings_left_out += super::notice::keep_shown(&mut details.findings);
         }
         texts.extend(incident.taken.iter_mut().flat_map(|t| &mut t.operator));
     }

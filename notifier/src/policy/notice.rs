@@ -30,6 +30,8 @@ pub(super) const MAX_OBJECTS: usize = 5_000;
 pub(super) const MAX_ALERTS: usize = 1_000;
 /// Maximum number of objects in a notice that has their findings.
 const MAX_WITH_FINDINGS: usize = 5;
+/// Maximum number of findings that a notice has of one object.
+const MAX_SHOWN_FINDINGS: usize = 20;
 /// Maximum size of the fields of all objects in one notice, in bytes of JSON, so that the row of a recipient fits into a Kafka
 /// record. The objects after that have no fields.
 const MAX_FIELD_BYTES: usize = 100_000;
@@ -93,6 +95,46 @@ pub(crate) struct NoticeEntry {
     pub started_ms: Option<i64>,
     /// For the archive: the id of the incident, and the update in words. `None` without an incident, and for a repeat.
     pub story: Option<(String, String)>,
+    /// See [`IncidentDetails::kind_count`].
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub kind_count: i64,
+}
+
+/// What a notice says about an incident's findings, besides their list.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct FindingsSummary {
+    /// See [`IncidentDetails::is_about_findings`].
+    pub is_about_findings: bool,
+    /// How many findings are not in the list.
+    pub left_out: i64,
+    /// See [`IncidentDetails::kind_count`].
+    pub kind_count: i64,
+    /// The `kind_count` that the recipient knows, if a new kind is the reason for the notice.
+    pub known_kinds: Option<i64>,
+}
+
+impl FindingsSummary {
+    pub(crate) fn is_news(&self) -> bool {
+        self.known_kinds.is_some()
+    }
+
+    /// Is the notice sent because of this finding?
+    pub(crate) fn is_new(&self, finding: &AgentFinding) -> bool {
+        self.is_news() && finding.kind_number > self.known_kinds
+    }
+
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+#[allow(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
+pub(super) fn is_zero(number: &i64) -> bool {
+    *number == 0
 }
 
 /// The description of an object in a notice. Times are in ms since 1970.
@@ -115,9 +157,11 @@ pub(crate) struct NoticeItem {
     pub has_expired: bool,
     /// Who has taken the incident, and when.
     pub taken: Option<Taken>,
-    /// What each agent has found. Empty if the notice has many objects.
+    /// What each agent has found. If the notice has many objects, only the worst new finding.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<AgentFinding>,
+    #[serde(default, skip_serializing_if = "FindingsSummary::is_empty")]
+    pub summary: FindingsSummary,
     /// Earlier incidents of the object whose end the recipient was not told of.
     pub earlier: Option<MissedIncidents>,
     /// What the agents measured during the incident.
@@ -234,6 +278,10 @@ impl RecipientCase<'_> {
             has_expired: tracked.has_expired && !is_open && state.verdict != DELETED,
             taken: incident.as_ref().and_then(|i| i.taken.clone()),
             findings: Vec::new(),
+            summary: FindingsSummary {
+                known_kinds: (is_open && self.has_new_findings()).then_some(known.kind_count),
+                ..FindingsSummary::default()
+            },
             earlier: known.earlier.clone(),
             evidence: tracked.evidence.clone(),
             present: None,
@@ -264,6 +312,7 @@ impl RecipientCase<'_> {
             NotifyReason::Superseded => None,
             NotifyReason::Acknowledged => Some("acknowledged".to_owned()),
             NotifyReason::Reminder => Some("reminder".to_owned()),
+            _ if item.summary.is_news() => Some("a new finding".to_owned()),
             _ if is_open => Some(item.title()),
             _ => Some("over".to_owned()),
         };
@@ -273,6 +322,7 @@ impl RecipientCase<'_> {
             is_open,
             started_ms: Some(tracked.started_ms),
             story: incident.map(|incident| incident.id).zip(words),
+            kind_count: item.summary.kind_count,
         };
         match &tracked.subject {
             Subject::Outage(outage) => outage.describe(&mut item, self.kind),
@@ -342,10 +392,18 @@ impl Notice {
                 let rate = tracked.evidence.as_ref().and_then(|e| e.peak_rate);
                 // Open incidents of objects come before warnings.
                 let is_urgent = !tracked.subject.is_warning() && tracked.level() != Level::Normal;
+                let is_critical = tracked.level() == Level::Alarm
+                    && tracked.state.severity != Some(Severity::Warning);
                 let order = (
                     reason.is_none(),
                     (kind == RecipientKind::Pager).then_some((reason, known.rejections)),
-                    Reverse((is_urgent, tracked.level(), rate, tracked.changed_ms)),
+                    Reverse((
+                        is_urgent,
+                        tracked.level(),
+                        is_critical,
+                        rate,
+                        tracked.changed_ms,
+                    )),
                 );
                 chosen.push(((order, &tracked.state.object_id), tracked, known, reason));
             } else if known.is_open
@@ -398,7 +456,11 @@ impl Notice {
         let has_few_objects = self.covers.len() <= MAX_WITH_FINDINGS;
         let mut bytes = 0;
         for item in &mut self.items {
-            item.findings.retain(|_| has_few_objects);
+            if !has_few_objects {
+                let new = item.findings.iter().find(|one| item.summary.is_new(one));
+                item.findings = Vec::from_iter(new.cloned());
+                item.summary.left_out = 0;
+            }
             item.state.fields.take_if(|fields| {
                 bytes += serde_json::to_vec(fields).map_or(0, |json| json.len());
                 bytes > MAX_FIELD_BYTES
@@ -499,8 +561,22 @@ impl NoticeItem {
     /// Takes the findings and their cause. The end of an incident is reported with the fields of its alarm.
     fn take_details(&mut self, details: &IncidentDetails) {
         self.findings.clone_from(&details.findings);
+        self.summary = FindingsSummary {
+            is_about_findings: details.is_about_findings,
+            left_out: details.findings_left_out + keep_shown(&mut self.findings),
+            kind_count: details.kind_count,
+            known_kinds: self.summary.known_kinds,
+        };
         if self.level() == Level::Normal && details.fields.is_some() {
             self.state.fields.clone_from(&details.fields);
+        }
+        if let Some(worst) = details
+            .findings
+            .first()
+            .filter(|_| details.is_about_findings)
+        {
+            self.evidence = Some(Evidence::new(worst.kind.clone(), worst.rate));
+            return;
         }
         // The strongest attack matters most, but the slowest monitor does not know the cause best.
         let is_settled = |own: &Evidence| {
@@ -554,4 +630,19 @@ impl NoticeItem {
             (Some(_), _) => "AGENTS SILENT".to_owned(),
         }
     }
+}
+
+/// Keeps the newest kinds, and fills the list with the first findings. Returns how many it has removed.
+pub(super) fn keep_shown(findings: &mut Vec<AgentFinding>) -> i64 {
+    let before = findings.len();
+    if before > MAX_SHOWN_FINDINGS {
+        let numbers = findings.iter().filter_map(|finding| finding.kind_number);
+        let newest = numbers.k_largest(MAX_SHOWN_FINDINGS / 4).collect_vec();
+        let mut others = 0..MAX_SHOWN_FINDINGS - newest.len();
+        findings.retain(|one| {
+            one.kind_number.is_some_and(|own| newest.contains(&own)) || others.next().is_some()
+        });
+        findings.shrink_to_fit();
+    }
+    (before - findings.len()).try_into().unwrap_or(i64::MAX)
 }

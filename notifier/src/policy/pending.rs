@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Timing,
     incident::TrackedIncident,
-    notice::{AlertIdentity, NoticeEntry, NoticeItem},
+    notice::{AlertIdentity, NoticeEntry, NoticeItem, is_zero},
 };
 use crate::routing::{Level, contact::RecipientKind, routes::Route};
 
@@ -19,6 +19,10 @@ const RESOLVED_RETENTION_MS: i64 = 15 * 60_000;
 /// A downgrade is delayed by half of the incident's age, because old incidents tend to flap. This caps the delay, as a
 /// multiple of `--keep-firing-for`.
 const MAX_DOWNGRADE_FACTOR: i64 = 5;
+/// The first notice about new findings waits until this long after the last notice, in ms. The wait doubles with each further one.
+const FIRST_FINDING_WAIT_MS: i64 = 60_000;
+/// The longest such wait, in ms.
+const MAX_FINDING_WAIT_MS: i64 = 3_600_000;
 /// The verdict shown in a resolution if the incident ends because no agent reports, so that there is no normal verdict.
 pub(super) const OVER: &str = "OVER";
 
@@ -51,6 +55,12 @@ pub(crate) struct NotificationLogEntry {
     /// Earlier alerts of the object that may still be open at a pager.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub superseded: Vec<AlertIdentity>,
+    /// The [`kind_count`](common::schema::IncidentDetails::kind_count) that the recipient knows.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub kind_count: i64,
+    /// How many notices with the present verdict were about new findings.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub finding_notices: i64,
     /// How many notices about the object were [rejected](super::recipient::Delivery::Rejected) in a row.
     #[serde(skip)]
     pub rejections: u32,
@@ -85,6 +95,15 @@ impl NotificationLogEntry {
             self.alert = self.alert.take().or(alert);
             return;
         }
+        // The item can have findings that the state service has added since.
+        let kind_count = item
+            .map_or(0, |item| item.summary.kind_count)
+            .max(cover.kind_count);
+        self.finding_notices = match self.verdict.as_ref() == Some(&cover.verdict) {
+            true => self.finding_notices + i64::from(kind_count > self.kind_count),
+            false => 0,
+        };
+        self.kind_count = kind_count;
         self.verdict = (!is_past).then(|| cover.verdict.clone());
         self.is_open = cover.is_open;
         self.is_owed = is_past;
@@ -126,6 +145,8 @@ pub(crate) enum NotifyReason {
     Paused,
     /// The alarm is less serious, or its agents are silent.
     Downgrade,
+    /// The alarm has got a new kind of finding.
+    NewFindings,
     /// The incident is resolved.
     Resolved,
     /// The incident is still open, and no operator has acknowledged it.
@@ -293,7 +314,7 @@ impl<'a> RecipientCase<'a> {
         let is_again = known.sent_ms < tracked.unattended_ms && !tracked.is_attended();
         let told = known.verdict.as_deref().filter(|_| known.is_open);
         if told == Some(verdict) && !is_again {
-            return None;
+            return self.new_findings();
         }
         let wanting = self
             .routes
@@ -333,6 +354,30 @@ impl<'a> RecipientCase<'a> {
                 )
             }
         })
+    }
+
+    /// Has the alarm that the recipient knows got a new kind of finding? A pager or an Alertmanager has the alert already.
+    pub(super) fn has_new_findings(&self) -> bool {
+        let (state, known) = (&self.tracked.state, self.known);
+        let details = state
+            .incident
+            .as_ref()
+            .and_then(|open| open.details.as_ref());
+        details.is_some_and(|all| all.kind_count > known.kind_count)
+            && matches!(self.kind, RecipientKind::Person | RecipientKind::Webhook)
+            && self.tracked.level() == Level::Alarm
+            && known.is_open
+            && known.verdict.as_ref() == Some(&state.verdict)
+    }
+
+    /// The notice about new findings, even if the incident is acknowledged.
+    fn new_findings(&self) -> Option<Update> {
+        let known = self.known;
+        let wait_ms =
+            (FIRST_FINDING_WAIT_MS << known.finding_notices.clamp(0, 10)).min(MAX_FINDING_WAIT_MS);
+        let due_ms = known.sent_ms.saturating_add(wait_ms);
+        self.has_new_findings()
+            .then_some((NotifyReason::NewFindings, Ok(due_ms)))
     }
 
     /// Does this route report the present alarm? `told` is the verdict of the open alarm that the recipient knows.

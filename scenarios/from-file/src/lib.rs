@@ -1,4 +1,4 @@
-//! A scenario that a TOML file describes: a majority, k of n, or thresholds for a median, a mean or a sum.
+//! A scenario that a TOML file describes: a majority, k of n, thresholds for a median, a mean or a sum, or counts of findings.
 //!
 //! A process runs one such scenario: the first [`File`] that is [adopted](File::adopt) fixes its name, its verdicts and
 //! the fields of its reports. Other files may differ from it in their numbers.
@@ -7,13 +7,14 @@ use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use engine::scenario::{
     AnyTally, Case, Decision, FieldValue, Histogram, Measurement, Opinion, Scenario, Tally as _,
-    VoteValue as _,
+    Verdict as _, VoteValue as _,
     majority::{self, Count, KOfN},
 };
-use engine::schema::number::without_noise;
+use engine::schema::{Severity, number::without_noise};
 
 mod addresses;
 mod file;
+mod findings;
 mod report;
 mod shape;
 mod thresholds;
@@ -68,6 +69,18 @@ impl Rules {
         votes.votes_for.extend_from_slice(&self.votes_for);
         votes
     }
+
+    /// The flags that are set, although a file with findings has no use for them.
+    fn flags_for_votes(&self) -> impl Iterator<Item = &'static str> {
+        let flags = [
+            ("quorum", self.quorum.is_some_and(|quorum| quorum != 0)),
+            ("weight", !self.weight.is_empty()),
+            ("votes-for", !self.votes_for.is_empty()),
+        ];
+        flags
+            .into_iter()
+            .filter_map(|(flag, is_set)| is_set.then_some(flag))
+    }
 }
 
 /// The scenario.
@@ -87,6 +100,36 @@ impl FromFile {
         self.thresholds
             .as_ref()
             .filter(|thresholds| thresholds.cap().is_some())
+    }
+
+    /// The reason of a held alarm whose votes are findings without a name; `None` for any other verdict.
+    fn why_held(&self, case: &Case<'_, Self>, verdict: Level) -> Option<String> {
+        let (_, needed) = self
+            .votes
+            .votes_for
+            .iter()
+            .rfind(|(name, _)| name == verdict.name())?;
+        (self.votes.quorum == 0
+            && self.file.held.contains(&verdict)
+            && case.votes().all(|vote| vote.weight == 1))
+        .then(|| findings::why_by_sensors(case, verdict, *needed))
+    }
+
+    /// A sum must not shrink by a finding, or its verdict would depend on the order of arrival.
+    fn check_summands(&self, report: &Read<'_>) -> Result<(), String> {
+        let mut fields = self
+            .file
+            .findings
+            .iter()
+            .flat_map(findings::FindingRules::summed_fields);
+        let is_wrong = |number: f64| number < 0.0 || !number.is_finite();
+        match fields.find(|field| report.number(*field).is_some_and(is_wrong)) {
+            Some(field) => Err(format!(
+                "{} must be a number from 0 on",
+                shape().field_names[field]
+            )),
+            None => Ok(()),
+        }
     }
 }
 
@@ -184,6 +227,10 @@ impl Scenario for FromFile {
             mistakes
                 .push("votes-for: the agents of this scenario report numbers, not verdicts".into());
         }
+        if rules.scenario.findings.is_some() {
+            let flags = rules.flags_for_votes();
+            mistakes.extend(flags.map(|flag| format!("{flag}: this scenario counts findings, so change the conditions in its file instead")));
+        }
         mistakes
     }
 
@@ -204,6 +251,7 @@ impl Scenario for FromFile {
             has_freshness,
             shape,
             thresholds,
+            findings,
             addresses,
             is_normal_without_votes,
             forget_after,
@@ -225,6 +273,9 @@ impl Scenario for FromFile {
         // Commits store the hash of this text, so it must stay the same for a file without `hold`.
         if !held.is_empty() {
             meaning = format!("{meaning} held {held:?}");
+        }
+        if let Some(findings) = findings {
+            meaning = format!("{meaning} {findings:?}");
         }
         if *has_freshness && rules.votes().freshness == KOfN::default().freshness {
             meaning += " limited";
@@ -256,6 +307,9 @@ impl Scenario for FromFile {
 
     #[inline]
     fn validate(&self, report: &Read<'_>) -> Result<(), String> {
+        if self.file.findings.is_some() {
+            return self.check_summands(report);
+        }
         if self.thresholds.is_none() || report.measured.is_some_and(|number| number >= 0.0) {
             return Ok(());
         }
@@ -277,7 +331,33 @@ impl Scenario for FromFile {
         opinion.with_sequence(report.sequence)
     }
 
+    #[inline]
+    fn finding<'r>(&self, report: &'r Read<'_>) -> Option<&'r str> {
+        let name = report.text(self.file.findings.as_ref()?.name);
+        // A problem without a name is a finding, too. A normal report without one ends all findings.
+        name.or((report.verdict.severity() != Severity::Normal).then_some(""))
+    }
+
+    #[inline]
+    fn counts_findings(&self) -> bool {
+        self.file.findings.is_some()
+    }
+
+    fn finding_group(&self, report: &Read<'_>) -> u64 {
+        let rules = self.file.findings.as_ref();
+        rules.map_or(0, |rules| rules.group_of(report))
+    }
+
+    fn agents_for_alarm(&self) -> Option<usize> {
+        let agent_field = shape().roles.iter().position(|role| *role == Role::Agent)?;
+        Some(self.file.findings.as_ref()?.sensors_for_alarm(agent_field))
+    }
+
     fn measurement<'r>(&self, report: &'r Read<'_>) -> Measurement<'r> {
+        if let Some(rules) = &self.file.findings {
+            let summand = || report.number(rules.summed_fields().next()?);
+            return Measurement::new(report.kind, report.measured.or_else(summand));
+        }
         // The measurement of a sum is its total.
         Measurement::new(
             report.kind,
@@ -301,6 +381,9 @@ impl Scenario for FromFile {
     }
 
     fn decide_case(&self, case: &Case<'_, Self>) -> Decision<Level> {
+        if let Some(rules) = &self.file.findings {
+            return Decision::Verdict(rules.decide(case));
+        }
         match (case.tally, &self.thresholds) {
             (Counted::Verdicts(count), _) => self.votes.decide(count),
             (Counted::Numbers(numbers), Some(thresholds))
@@ -336,8 +419,13 @@ impl Scenario for FromFile {
     }
 
     fn why(&self, case: &Case<'_, Self>, verdict: Option<Level>) -> Option<String> {
+        if let Some(rules) = &self.file.findings {
+            return rules.why(case);
+        }
         match case.tally {
-            Counted::Verdicts(count) => self.votes.why(count, verdict),
+            Counted::Verdicts(count) => verdict
+                .and_then(|verdict| self.why_held(case, verdict))
+                .or_else(|| self.votes.why(count, verdict)),
             Counted::Numbers(numbers) => self.thresholds.as_ref()?.why(numbers, verdict?, shape()),
         }
     }

@@ -1,8 +1,8 @@
 //! The reports of a scenario whose fields are known only at run time.
 
-use std::fmt;
+use std::{borrow::Cow, fmt};
 
-use engine::schema::{FieldValue, Verdict as _, urls::hide_queries};
+use engine::schema::{FieldValue, Verdict as _, number::label, urls::hide_queries};
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{self, DeserializeSeed, IgnoredAny, VariantAccess as _, Visitor},
@@ -104,7 +104,7 @@ pub struct Read<'r> {
     plain_fields: Vec<(usize, PlainValue<'r>)>,
 }
 
-/// The value of a field that has no meaning for the rules.
+/// The value of a field.
 #[derive(Debug, Clone, Copy)]
 enum PlainValue<'r> {
     Number(f64),
@@ -127,6 +127,39 @@ impl<'r> Read<'r> {
                 let whole = real.to_string().parse().map(FieldValue::Integer);
                 Some(whole.unwrap_or_else(|_| real.into()))
             }
+        }
+    }
+
+    /// The value of the field at this place, if a rule can count it.
+    fn value(&self, place: usize) -> Option<PlainValue<'r>> {
+        match shape().roles[place] {
+            Role::Agent => Some(PlainValue::Text(self.agent_id)),
+            Role::Kind => self.kind.map(PlainValue::Text),
+            Role::Measurement => self.measured.map(PlainValue::Number),
+            _ => Some(self.plain_fields.iter().find(|(own, _)| *own == place)?.1),
+        }
+    }
+
+    pub(crate) fn number(&self, place: usize) -> Option<f64> {
+        match self.value(place)? {
+            PlainValue::Number(number) => Some(number),
+            _ => None,
+        }
+    }
+
+    /// An empty text counts as missing.
+    pub(crate) fn text(&self, place: usize) -> Option<&'r str> {
+        match self.value(place)? {
+            PlainValue::Text(text) if !text.is_empty() => Some(text),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn value_as_text(&self, place: usize) -> Option<Cow<'r, str>> {
+        match self.value(place)? {
+            PlainValue::Text(_) => self.text(place).map(Cow::Borrowed),
+            PlainValue::Number(number) => Some(label(number).into()),
+            PlainValue::Boolean(value) => Some(value.to_string().into()),
         }
     }
 

@@ -6,7 +6,7 @@ use common::{avro::Schema, process::time::now_ms, schema::CheckFields};
 use engine::service::{Reason, Rejected};
 use mappings::{EventTiming, fields::Fields};
 use streams::task::intake::{RecordLimits, check_key};
-use voting::processor::check_time;
+use voting::{processor::check_time, votes::MAX_LATENESS_MS};
 
 use super::origin::ReportOrigin;
 use crate::objects::{
@@ -51,6 +51,10 @@ pub(crate) struct AdmittedReport {
     pub(crate) agent: String,
     pub(crate) observed_at_ms: i64,
     pub(super) check: CheckFields,
+    /// See [`EncodedReport::finding`].
+    pub(super) finding: Option<String>,
+    /// See [`EncodedReport::is_kept_finding`].
+    pub(super) is_kept_finding: bool,
     /// The value of the record.
     pub(crate) value: Vec<u8>,
 }
@@ -59,6 +63,11 @@ impl AdmittedReport {
     /// The id as the report spells it. An existing object may be stored under this id.
     pub(crate) fn object_as_sent(&self) -> &str {
         self.other_spelling.as_ref().unwrap_or(&self.object)
+    }
+
+    /// Does it count by its own time if it arrives at `now_ms`, even if it has expired or was replaced?
+    pub(super) fn counts_by_own_time(&self, now_ms: i64) -> bool {
+        self.is_kept_finding && now_ms.saturating_sub(self.observed_at_ms) <= MAX_LATENESS_MS
     }
 }
 
@@ -182,6 +191,8 @@ impl Admission {
             agent: report.agent,
             observed_at_ms: report.observed_at_ms,
             check: report.check,
+            finding: report.finding,
+            is_kept_finding: report.is_kept_finding,
             value: report.value,
         })
     }

@@ -29,6 +29,7 @@ impl TimeRules {
             ));
         }
         match report.check.valid_until_ms {
+            None if report.counts_by_own_time(now_ms) => None,
             None => self.too_old(age_ms),
             // Such a report only withdraws its check.
             Some(until_ms) if until_ms == report.observed_at_ms => None,

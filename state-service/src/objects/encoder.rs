@@ -6,9 +6,12 @@ use common::{
     avro::{Encoder, Schema, wire},
     schema::CheckFields,
 };
-use engine::{scenario::Scenario, service::Rejected};
+use engine::{
+    scenario::{Scenario, Verdict as _},
+    service::Rejected,
+};
 use mappings::fields::Fields;
-use voting::processor::Codecs;
+use voting::processor::{Codecs, ReportIds};
 
 use super::{ObjectError, ObjectResult};
 
@@ -36,8 +39,28 @@ pub(crate) struct EncodedReport {
     pub(crate) agent: String,
     pub(crate) observed_at_ms: i64,
     pub(crate) check: CheckFields,
+    /// See [`Scenario::finding`].
+    pub(crate) finding: Option<String>,
+    /// Does it count by its own time, even if it is late?
+    pub(crate) is_kept_finding: bool,
     /// The value of the record.
     pub(crate) value: Vec<u8>,
+}
+
+impl EncodedReport {
+    fn new(ids: ReportIds, check: CheckFields, value: Vec<u8>) -> Self {
+        Self {
+            object: ids.object,
+            agent: ids.agent,
+            observed_at_ms: ids.observed_at_ms,
+            finding: ids.finding,
+            is_kept_finding: ids.is_kept_finding
+                && check.events_needed.is_none()
+                && check.began_at_ms.is_none(),
+            check,
+            value,
+        }
+    }
 }
 
 impl<S: Scenario> ReportEncoder<S> {
@@ -50,6 +73,11 @@ impl<S: Scenario> ReportEncoder<S> {
         schema_ids: [Option<u32>; 2],
     ) -> ObjectResult<EncodedReport> {
         let check = self.take_check(&mut fields)?;
+        if self.scenario.counts_findings()
+            && let Some(verdict) = S::Verdict::all().iter().max_by_key(|one| one.severity())
+        {
+            fields.add_missing("verdict", verdict.name());
+        }
         let report: S::Report = fields
             .read(is_given)
             .map_err(|why| ObjectError::Invalid(format!("not a report of {}: {why}", S::name())))?;
@@ -58,22 +86,16 @@ impl<S: Scenario> ReportEncoder<S> {
         let checked = self
             .codecs
             .check(&self.scenario, self.reports.schema(), datum);
-        let (object, agent, observed_at_ms) = checked.map_err(ObjectError::Invalid)?;
+        let ids = checked.map_err(ObjectError::Invalid)?;
         check
-            .validate(observed_at_ms)
+            .validate(ids.observed_at_ms)
             .map_err(ObjectError::invalid)?;
         if !check.is_empty() {
             let id = schema_ids[usize::from(check.event_window_ms.is_some())]
                 .ok_or(ObjectError::ChecksNotRegistered)?;
             value = self.codecs.checks().append(&value, &check, id);
         }
-        Ok(EncodedReport {
-            object,
-            agent,
-            observed_at_ms,
-            check,
-            value,
-        })
+        Ok(EncodedReport::new(ids, check, value))
     }
 
     /// Checks a report that is already in Avro. `value` is the `datum` with its prefix, and is not changed.
@@ -84,16 +106,10 @@ impl<S: Scenario> ReportEncoder<S> {
         datum: &[u8],
     ) -> Result<EncodedReport, Rejected> {
         let (writer, datum) = writer.branch(datum);
-        let (object, agent, observed_at_ms) =
-            self.codecs.identify(&self.scenario, writer, datum)?;
-        Ok(EncodedReport {
-            object,
-            agent,
-            observed_at_ms,
-            // The processor rejects invalid fields.
-            check: self.codecs.checks().read(writer, datum).unwrap_or_default(),
-            value: value.to_vec(),
-        })
+        let ids = self.codecs.identify(&self.scenario, writer, datum)?;
+        // The processor rejects invalid fields.
+        let check = self.codecs.checks().read(writer, datum).unwrap_or_default();
+        Ok(EncodedReport::new(ids, check, value.to_vec()))
     }
 
     fn take_check(&self, fields: &mut Fields<'_>) -> ObjectResult<CheckFields> {

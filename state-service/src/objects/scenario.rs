@@ -169,7 +169,7 @@ impl<S: Scenario> AnyScenario for TypedScenario<S> {
         });
         let agents_for_alarm = || view::agents_for_alarm(&*self.0.scenario, &[], now_ms());
         are_votes_verdicts
-            && !S::READS_REPORTS
+            && !self.0.scenario.reads_reports()
             && panics::catch(agents_for_alarm).is_ok_and(|agents| agents.is_some())
     }
 

@@ -24,7 +24,12 @@ fn each_host_has_the_state_that_its_release_showed() {
     let mut driver = restore();
     for shown in RELEASE.json("hosts.json")["states"].as_array().unwrap() {
         let host = shown["object_id"].as_str().unwrap();
-        assert_contains(&to_json(driver.state(host)), shown, host);
+        let (then, now) = (
+            "2 votes for COMPROMISED, 2 needed",
+            "findings of 2 sensors, COMPROMISED from 2",
+        );
+        let shown = serde_json::from_str(&shown.to_string().replace(then, now)).unwrap();
+        assert_contains(&to_json(driver.state(host)), &shown, host);
     }
     wait(&mut driver, 1);
     assert_eq!(driver.transitions(), []);

@@ -20,8 +20,22 @@ fn backtests() -> Vec<Value> {
 fn each_mapping_and_rule_file_gives_the_result_that_its_release_printed() {
     for case in backtests() {
         let args = case["args"].as_str().unwrap();
-        let printed = backtest(&folder(), args.split(' '));
-        assert_contains(&printed.into(), &case["printed"], args);
+        let mut printed = backtest(&folder(), args.split(' ')).into();
+        sort_findings_by_agent(&mut printed);
+        assert_contains(&printed, &case["printed"], args);
+    }
+}
+
+/// Release 0.10 did not list the worst finding first.
+fn sort_findings_by_agent(value: &mut Value) {
+    match value {
+        Value::Object(details) if details.contains_key("is_about_findings") => {
+            let findings = details["findings"].as_array_mut().unwrap();
+            findings.sort_by_key(|one| one["agent_id"].to_string());
+        }
+        Value::Object(fields) => fields.values_mut().for_each(sort_findings_by_agent),
+        Value::Array(items) => items.iter_mut().for_each(sort_findings_by_agent),
+        _ => {}
     }
 }
 

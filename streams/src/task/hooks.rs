@@ -61,6 +61,11 @@ pub trait TaskProcessor: Send + 'static {
         None
     }
 
+    /// Must the task not start without the schemas of stored records, because decisions depend on them?
+    fn awaits_stored_schemas(&self) -> bool {
+        false
+    }
+
     /// Must the task read all rows, to find values that were stored under other settings, or that a
     /// [change](Self::pending_change_ms) has not reached? It asks at its start.
     fn revisits(&self) -> bool {
@@ -157,8 +162,6 @@ pub struct TaskDuties {
     pub stores_source_positions: bool,
     /// Keep [`record_time_ms`](super::processor::Context::record_time_ms) in forwarded records and dead letters.
     pub keeps_record_times: bool,
-    /// Do not start without the schemas of stored records, because decisions depend on them. Only scenarios store records.
-    pub awaits_stored_schemas: bool,
     /// Let a copy take effect at the time of its original. Keys must be independent for that.
     pub dates_copies: bool,
 }
@@ -174,7 +177,6 @@ impl TaskDuties {
             commits_after_undo: is_on,
             stores_source_positions: is_on,
             keeps_record_times: is_on,
-            awaits_stored_schemas: false,
             dates_copies: false,
         }
     }

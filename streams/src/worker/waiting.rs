@@ -88,7 +88,8 @@ impl<P: TaskProcessor> RunningTask<P> {
         }
         if missing == 0 {
             self.starting_since = None;
-        } else if !P::TASK_DUTIES.awaits_stored_schemas && since.elapsed() >= STORED_SCHEMAS_TIMEOUT
+        } else if !self.task.processor_mut().awaits_stored_schemas()
+            && since.elapsed() >= STORED_SCHEMAS_TIMEOUT
         {
             self.task.time_mut().note(Discontinuity::MissingSchema);
             self.starting_since = None;

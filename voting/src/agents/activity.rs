@@ -24,6 +24,9 @@ const MAX_DELAY_MS: i64 = 2 * 60_000;
 /// Maximum length of the reason for a rejection, in bytes.
 const MAX_REASON_BYTES: usize = 300;
 
+/// An agent that sends only late findings for this time, in ms, has more than a backlog.
+const MAX_BACKLOG_MS: i64 = 15 * 60_000;
+
 /// What the processors have seen of one agent. Times are in ms since 1970.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Activity {
@@ -44,6 +47,8 @@ pub struct AgentActivity {
     /// The interval of each agent's latest steady status, in ms.
     paces: Mutex<RecentNames<i64>>,
     missed: Mutex<MissedTrouble>,
+    /// When each agent began to send only late findings.
+    late_since: Mutex<RecentNames<Option<i64>>>,
 }
 
 impl AgentActivity {
@@ -59,6 +64,7 @@ impl AgentActivity {
             fates: Mutex::new(fates),
             paces: Mutex::default(),
             missed: Mutex::default(),
+            late_since: Mutex::default(),
         }
     }
 
@@ -134,7 +140,29 @@ impl AgentActivity {
         }
     }
 
-    /// Notes a report of trouble that was forwarded too late to count.
+    /// Notes a finding that counts only by its own time. A backlog is no loss, but a wrong clock keeps findings from adding up.
+    #[cold]
+    pub(crate) fn late_finding(&self, agent_id: &str, now_ms: i64) {
+        if !is_replayed(now_ms) && self.is_always_late(agent_id, now_ms) {
+            let why = "all its findings are older than the freshness, so they do not add up with the present ones of other \
+                       agents: check the agent's clock and time zone";
+            self.lost(agent_id, why, now_ms);
+        }
+    }
+
+    fn is_always_late(&self, agent_id: &str, now_ms: i64) -> bool {
+        let counted_ms = self
+            .fates()
+            .entry(agent_id, now_ms)
+            .and_then(|fates| fates.counted_ms);
+        let mut all = self.late_since.lock();
+        all.entry(agent_id, now_ms).is_some_and(|since_ms| {
+            since_ms.take_if(|since_ms| Some(*since_ms) <= counted_ms);
+            now_ms - *since_ms.get_or_insert(now_ms) >= MAX_BACKLOG_MS
+        })
+    }
+
+    /// Notes a report of trouble that has come too late for its alarm.
     #[cold]
     pub(crate) fn missed(&self, object_id: &str, now_ms: i64) {
         if !is_replayed(now_ms) {
@@ -192,4 +220,18 @@ fn only_present_reports_are_losses_or_make_an_agent_steady() {
             .any(|(_, fates)| fates.counted_ms > Some(1_100_000_000_000));
         assert_eq!([has_loss, is_regular, is_alive], [is_present; 3]);
     }
+}
+
+#[test]
+fn late_findings_are_a_loss_only_if_none_comes_in_time() {
+    let activity = AgentActivity::new(BTreeSet::new());
+    assert!(!activity.is_always_late("a", 0));
+    assert!(!activity.is_always_late("a", MAX_BACKLOG_MS - 1));
+    assert!(activity.is_always_late("a", MAX_BACKLOG_MS));
+    activity
+        .fates()
+        .entry("a", 0)
+        .unwrap()
+        .counted(MAX_BACKLOG_MS + 1);
+    assert!(!activity.is_always_late("a", 2 * MAX_BACKLOG_MS));
 }

@@ -9,7 +9,7 @@ use streams::task::{
 
 use super::{
     leading_check::{CheckApplied, CheckRefusal, MAX_AGENT_BYTES},
-    reports::{AgentReport, full},
+    reports::{AgentReport, ReportedProblem, full},
 };
 use crate::{
     object::{Object, is_routine},
@@ -49,12 +49,10 @@ impl<S: Scenario> ScenarioProcessor<S> {
         if fields.check_id.is_none() {
             fields.check_id = self.scenario.finding(report.decoded).map(finding_id);
         }
-        let had_checks = object
-            .checks
-            .as_ref()
-            .is_some_and(|all| all.expired.has_agent(agent_id));
-        let is_check =
-            !fields.is_empty() || had_checks || object.has_checks_of(agent_id.as_bytes());
+        let is_check = !fields.is_empty()
+            || self.keeps_problem(report.opinion.verdict)
+            || object.has_checks_of(agent_id.as_bytes())
+            || object.remembers_checks_of(agent_id);
         Ok(is_check.then_some(fields))
     }
 
@@ -82,24 +80,64 @@ impl<S: Scenario> ScenarioProcessor<S> {
             self.count_late(update, entry.get(), report.opinion);
             return Ok(());
         }
+        let finding = update.is_problem_finding(&check).then(|| check.clone());
         let admitted = match entry.get() {
-            Some(object) => self.admit_check(object, agent_id, check, update),
-            None => self.admit_check(&Object::new(self.threshold), agent_id, check, update),
+            Some(object) => update.admit_check(object, agent_id, check),
+            None => update.admit_check(&Object::new(self.threshold), agent_id, check),
         };
-        match admitted {
+        let refusal = match admitted {
             Ok(check) => {
                 let object = entry.get_mut_or(|| Object::new(self.threshold));
-                let mut found = self.store_check(update, object, check, report);
+                let mut found = self.store_check(update, object, check, finding, report);
                 update.finish(object, Cause::Vote, &mut found);
+                return Ok(());
             }
-            Err(CheckRefusal::Repeated) => update.outputs.counts.repeated_reports += 1,
-            Err(CheckRefusal::Outdated) => update.outputs.counts.outdated_reports += 1,
-            Err(CheckRefusal::TooManyChecks) => return Err(too_many_checks(agent_id)),
-            Err(CheckRefusal::ShareUsed) => return Err(share_used(agent_id)),
-            Err(CheckRefusal::ObjectFull) => return Err(full(agent_id)),
-            Err(CheckRefusal::NoNormalVote) => return Err(no_normal_vote()),
+            Err(refusal) => refusal,
+        };
+        if finding.is_some_and(|one| self.place_finding(update, entry, one, refusal, report)) {
+            return Ok(());
+        }
+        match refusal {
+            CheckRefusal::Repeated => update.outputs.counts.repeated_reports += 1,
+            CheckRefusal::Outdated => update.outputs.counts.outdated_reports += 1,
+            CheckRefusal::TooManyChecks => return Err(too_many_checks(agent_id)),
+            CheckRefusal::ShareUsed => return Err(share_used(agent_id)),
+            CheckRefusal::ObjectFull => return Err(full(agent_id)),
+            CheckRefusal::NoNormalVote => return Err(no_normal_vote()),
         }
         Ok(())
+    }
+
+    /// Finds a place for a finding that a newer report has overtaken, or that does not fit. Returns `false` if it has none.
+    #[cold]
+    fn place_finding(
+        &self,
+        update: &mut ObjectUpdate<'_, S>,
+        entry: &mut Entry<Object<S>>,
+        finding: Check,
+        refusal: CheckRefusal,
+        report: &AgentReport<'_, '_, S>,
+    ) -> bool {
+        let agent_id = report.opinion.agent_id;
+        let Some(object) = entry.get() else {
+            return false;
+        };
+        let is_overtaken = refusal == CheckRefusal::Outdated && update.counts_by_own_time(&finding);
+        let late = is_overtaken.then(|| update.late_finding(object, agent_id, finding.clone()));
+        let late = late.flatten();
+        if late.is_none() && !update.can_make_room(object, agent_id, &finding, refusal) {
+            return false;
+        }
+        let object = entry.get_mut_or(|| Object::new(self.threshold));
+        let mut found = match late {
+            Some(late) => update.count_by_own_time(object, late),
+            None if update.make_room(object, agent_id, &finding, refusal) => {
+                self.store_check(update, object, finding.clone(), Some(finding), report)
+            }
+            None => update.add_unstored_finding(object, agent_id, &finding),
+        };
+        update.finish(object, Cause::Vote, &mut found);
+        true
     }
 
     /// The check as this report alone describes it.
@@ -176,28 +214,13 @@ impl<S: Scenario> ScenarioProcessor<S> {
         Some(Box::new(Events::one(needed, event, window)))
     }
 
-    fn admit_check(
-        &self,
-        object: &Object<S>,
-        agent_id: &str,
-        check: Check,
-        update: &ObjectUpdate<'_, S>,
-    ) -> Result<Check, CheckRefusal> {
-        object.admit_check(
-            agent_id,
-            check,
-            &self.lifetimes,
-            update.now_ms,
-            self.latest_stored_ms(update),
-        )
-    }
-
-    /// Stores a check, and lets the agent vote by its most serious one.
+    /// Stores a check, and lets the agent vote by its most serious one. `finding` is a copy of it, if it is a finding.
     fn store_check(
         &self,
         update: &mut ObjectUpdate<'_, S>,
         object: &mut Object<S>,
         check: Check,
+        finding: Option<Check>,
         report: &AgentReport<'_, '_, S>,
     ) -> Effects {
         let opinion = report.opinion;
@@ -212,6 +235,11 @@ impl<S: Scenario> ScenarioProcessor<S> {
         }
         let pace = check.pace;
         object.discard_reports_before_mute(agent_id);
+        update.keep_replaced_findings(object, agent_id, &check);
+        let is_finding = finding.is_some();
+        let by_own_time = finding.filter(|one| !is_excluded && update.counts_by_own_time(one));
+        // Without a name, a repeat of a finding looks like a new one.
+        let may_be_repeat = !is_finding || !check.id.is_empty();
         let applied = object.apply_check(
             self.judge(),
             &self.lifetimes,
@@ -221,14 +249,31 @@ impl<S: Scenario> ScenarioProcessor<S> {
             now_ms,
         );
         if let Some(check_id) = &awaited_id {
-            object.note_awaited(opinion, check_id, report.record.value);
+            object.note_awaited(&self.scenario, opinion, check_id, report.record.value);
         }
         self.note_heard(report, applied.is_trouble.is_some(), now_ms, pace);
         let mut found = Effects::expiry_at(applied.expires_at_ms);
         found.is_excluded_report = update.suspend_if_muted(object, agent_id);
         found.is_new_problem = applied.is_new_problem;
         found.has_trouble_ended = applied.has_trouble_ended || applied.resolves_alert;
-        found.add(self.note_check(update, object, &applied, is_excluded, report));
+        let problem = ReportedProblem {
+            is_finding,
+            is_repeat: may_be_repeat && !applied.is_new_problem,
+        };
+        match by_own_time {
+            Some(finding) if applied.is_trouble.is_none() => {
+                self.count_late_finding(update, agent_id);
+                if let Some(late) = update.late_finding(object, agent_id, finding) {
+                    found.add(update.count_by_own_time(object, late));
+                }
+            }
+            finding => {
+                found.add(self.note_check(update, object, &applied, problem, is_excluded, report));
+                if let Some(finding) = finding {
+                    update.decide_past(object, agent_id, &finding);
+                }
+            }
+        }
         if applied.expires_at_ms.is_none() || object.is_overfull() {
             object.prune();
         }
@@ -241,6 +286,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         update: &mut ObjectUpdate<'_, S>,
         object: &mut Object<S>,
         applied: &CheckApplied,
+        problem: ReportedProblem,
         is_excluded: bool,
         report: &AgentReport<'_, '_, S>,
     ) -> Effects {
@@ -253,7 +299,9 @@ impl<S: Scenario> ScenarioProcessor<S> {
             None => self.count_late(update, Some(object), opinion),
             Some(_) if is_excluded => {}
             Some(true) if applied.is_new_outage => return update.begin_new_outage(object),
-            Some(true) => self.note_trouble(update, object, applied.position, report),
+            Some(true) => {
+                return self.note_trouble(update, object, applied.position, problem, report);
+            }
             Some(false) if is_missed => self.count_late(update, Some(object), opinion),
             Some(false) => {}
         }
@@ -262,6 +310,23 @@ impl<S: Scenario> ScenarioProcessor<S> {
 }
 
 impl<S: Scenario> ObjectUpdate<'_, S> {
+    /// See [`Object::admit_check`].
+    pub(super) fn admit_check(
+        &self,
+        object: &Object<S>,
+        agent_id: &str,
+        check: Check,
+    ) -> Result<Check, CheckRefusal> {
+        let latest_ms = self.processor.latest_stored_ms(self);
+        object.admit_check(
+            agent_id,
+            check,
+            &self.processor.lifetimes,
+            self.now_ms,
+            latest_ms,
+        )
+    }
+
     /// Counts the events of all agents together if the scenario asks for that, and finds out whether an ongoing alarm
     /// must be published again with its new events.
     #[inline(always)]
@@ -307,7 +372,7 @@ fn too_many_checks(agent_id: &str) -> Rejected {
     Rejected::new(
         Reason::ObjectTooLarge,
         format!(
-            "agent {agent_id} already has {MAX_CHECKS} open checks or findings for this object, which is the limit: use the same \
+            "agent {agent_id} already has {MAX_CHECKS} open checks for this object, which is the limit: use the same \
              check_id for all reports of a check"
         ),
     )

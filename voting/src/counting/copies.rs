@@ -89,7 +89,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         if self.processor.threshold.is_reached_by(opinion.verdict)
             && !object.is_some_and(|object| object.had_alarm_at(opinion.observed_at_ms))
         {
-            self.note_missed(opinion);
+            self.note_missed(opinion.object_id);
         }
     }
 
@@ -110,13 +110,14 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             && opinion.observed_at_ms > trouble_ms
             && !object.had_alarm_at(trouble_ms)
         {
-            self.note_missed(opinion);
+            self.note_missed(opinion.object_id);
         }
     }
 
-    fn note_missed(&self, opinion: &Opinion<'_, VoteOf<S>>) {
+    /// Lets the watchdog name an object whose reports have come too late for their alarm.
+    pub(crate) fn note_missed(&self, object_id: &str) {
         if let Some(activity) = &self.processor.activity {
-            activity.missed(&hide_queries(opinion.object_id), self.clock.now_ms);
+            activity.missed(&hide_queries(object_id), self.clock.now_ms);
         }
     }
 }

@@ -45,6 +45,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
     pub(crate) fn expire(&mut self, object: &mut Object<S>) -> Effects {
         let lifetimes = &self.processor.lifetimes;
         let mut found = Effects::default();
+        self.keep_expired_findings(object);
         let mut expired = object.expire(lifetimes, self.now_ms);
         if object.checks.is_some() {
             let (votes, has_trouble_ended) = object.expire_checks(lifetimes, self.now_ms);
@@ -103,6 +104,10 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             let change_ms = schedule.next_ms;
             self.set_timer(object, change_ms);
         }
+        let past = object.past.as_ref();
+        if let Some(past_ms) = past.and_then(|past| past.timer_ms(&self.processor.lifetimes)) {
+            self.set_timer(object, past_ms);
+        }
         // A silence does not count as activity. Otherwise, a long one for `*` would keep all objects from being forgotten.
         let is_active = !was_due || found.was_active || next_ms.is_some();
         let active_ms = if is_active { self.now_ms } else { i64::MIN };
@@ -141,6 +146,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             || object.checks.is_some()
             || object.schedule.is_some()
             || object.exclusions.is_some()
+            || object.past.is_some()
             || scenario.decides_every_ms().is_some();
         if has_other_times || object.votes.len() > MAX_VOTES_TO_POSTPONE {
             return;

@@ -10,7 +10,7 @@ use crate::{
     object::{Object, has_incident, is_overridden, verdict_of_row},
     scenario::{Scenario, VoteOf},
     update::ScenarioProcessor,
-    votes::{Lifetimes, Opinion},
+    votes::{Lifetimes, MAX_LATENESS_MS, Opinion},
 };
 
 impl<S: Scenario> Object<S> {
@@ -21,7 +21,10 @@ impl<S: Scenario> Object<S> {
         if self.override_.is_some() || self.silence.is_some() || self.incident.is_some() {
             return None;
         }
-        if self.grace.is_some() || self.exclusions.as_ref().is_some_and(|all| all.is_pending()) {
+        if self.grace.is_some()
+            || self.past.is_some()
+            || self.exclusions.as_ref().is_some_and(|all| all.is_pending())
+        {
             return None;
         }
         let mut since_ms = self.current.as_ref()?.since_ms;
@@ -52,7 +55,15 @@ impl<S: Scenario> ScenarioProcessor<S> {
     pub(crate) fn forgets_at_ms(&self, object: &Object<S>, active_ms: i64) -> Option<i64> {
         let after_ms = self.forget_after_ms?;
         let since_ms = object.idle_since_ms(&self.lifetimes)?;
-        Some(since_ms.max(active_ms).saturating_add(after_ms))
+        // Until then, a replay of released findings would raise their alarm again.
+        let release = object.last_dismissal().filter(|_| self.keeps_past_problems);
+        let replay_ms = release.map_or(i64::MIN, |one| one.at_ms.saturating_add(MAX_LATENESS_MS));
+        Some(
+            since_ms
+                .max(active_ms)
+                .saturating_add(after_ms)
+                .max(replay_ms),
+        )
     }
 
     /// Do today's settings give idle objects a timer or a decision?

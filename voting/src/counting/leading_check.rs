@@ -57,6 +57,19 @@ impl<S: Scenario> Object<S> {
         checks.is_some_and(|checks| checks.of(agent).is_some())
     }
 
+    /// Does the object keep an expired status or a past finding of this agent? Its next report must then be compared with them.
+    pub(super) fn remembers_checks_of(&self, agent_id: &str) -> bool {
+        let has_status = self
+            .checks
+            .as_ref()
+            .is_some_and(|all| all.expired.has_agent(agent_id));
+        has_status
+            || self
+                .past
+                .as_ref()
+                .is_some_and(|past| past.has_agent(agent_id))
+    }
+
     /// Returns what [`Self::apply_check`] must store for this report. A stored time after `latest_ms` comes from a
     /// clock that was ahead.
     pub(crate) fn admit_check(
@@ -329,9 +342,9 @@ impl<S: Scenario> Object<S> {
             let agent_id = vote.agent_id();
             let own = recurred.iter().filter(|(id, _)| *id == agent_id);
             let (value, report) = match own.max_by_key(|(_, check)| seriousness::<S>(check)) {
-                Some((_, check)) => (check.vote, report_for::<S>(&[&check.report])),
+                Some((_, check)) => (check.vote, report_for(&*scenario, &[&check.report])),
                 None if self.is_trouble(vote.verdict) => (normal, Vec::new()),
-                None => (vote.verdict, report_for::<S>(&vote.report)),
+                None => (vote.verdict, report_for(&*scenario, &vote.report)),
             };
             let vote = Opinion::new("", agent_id, value, now_ms).with_weight(vote.weight);
             imagined.put_vote(imagined.position_of(agent_id), &vote, true, &report);

@@ -16,7 +16,7 @@ use crate::{
         Object,
         early::{Novelty, SignedReport},
     },
-    scenario::{Scenario, VoteOf, checked_opinion},
+    scenario::{Scenario, VoteOf, checked_opinion, measurement},
     update::{
         Effects, ObjectUpdate, ScenarioProcessor,
         keys::{key_without_query, other_spelling, same_key},
@@ -41,6 +41,15 @@ impl<S: Scenario> AgentReport<'_, '_, S> {
     pub(crate) fn is_early(&self) -> bool {
         self.dated_ms != self.opinion.observed_at_ms
     }
+}
+
+/// What an incident must know about a problem report, besides its content.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReportedProblem {
+    /// Was the problem seen once? Otherwise, the report is a status.
+    pub(crate) is_finding: bool,
+    /// Did the object have this problem of this agent before?
+    pub(crate) is_repeat: bool,
 }
 
 /// What a report means for its object.
@@ -231,6 +240,8 @@ impl<S: Scenario> ScenarioProcessor<S> {
         // agent's unnamed check.
         let may_be_check = !self.codecs.report.is_same(report.record.schema)
             || object.checks.is_some()
+            || object.past.is_some()
+            || self.keeps_problem(opinion.verdict)
             || self.scenario.finding(report.decoded).is_some();
         if may_be_check && let Some(fields) = self.check_fields(report, object)? {
             return Ok(Placement::Check(fields));
@@ -305,16 +316,23 @@ impl<S: Scenario> ScenarioProcessor<S> {
             && !slot.position.was_trouble::<VoteOf<S>>(self.threshold)
             && !object.awaits_problem_of(opinion.agent_id, "");
         if object.grace.is_some() {
-            object.note_awaited(opinion, "", report.record.value);
+            object.note_awaited(&self.scenario, opinion, "", report.record.value);
         }
         let is_excluded = update.suspend_if_muted(object, opinion.agent_id);
         let is_problem = is_fresh && !is_excluded && self.threshold.is_reached_by(opinion.verdict);
         is_new_problem &= is_problem;
+        let mut found = Effects::default();
         if !is_fresh {
             self.count_late(update, Some(object), opinion);
             object.prune();
         } else if is_problem {
-            self.note_trouble(update, object, slot.position, report);
+            let is_finding = update.is_unnamed_finding(StoredValue::of(opinion.verdict), false);
+            let problem = ReportedProblem {
+                is_finding,
+                // Without a name, a repeat of a finding looks like a new one.
+                is_repeat: !is_finding && slot.position.was_trouble::<VoteOf<S>>(self.threshold),
+            };
+            found = self.note_trouble(update, object, slot.position, problem, report);
         }
         if !slot.has_room {
             object.prune();
@@ -323,7 +341,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             is_excluded_report: is_excluded,
             is_new_problem,
             next_ms: is_fresh.then_some(expires_at_ms),
-            ..Effects::default()
+            ..found
         }
     }
 
@@ -354,10 +372,24 @@ impl<S: Scenario> ScenarioProcessor<S> {
         update: &ObjectUpdate<'_, S>,
         object: &mut Object<S>,
         position: VotePosition,
+        problem: ReportedProblem,
         report: &AgentReport<'_, '_, S>,
-    ) {
-        let measure = || self.scenario.measurement(report.decoded);
-        update.note_trouble(object, position, report.opinion, measure);
+    ) -> Effects {
+        let measure = || measurement(&*self.scenario, report.decoded);
+        Effects {
+            must_publish: update.note_trouble(object, position, problem, report.opinion, measure),
+            may_change_fields: object.may_get_other_fields(&self.scenario, report.decoded),
+            ..Effects::default()
+        }
+    }
+
+    /// Counts a finding that has arrived too late to count now, but counts by its own time.
+    #[cold]
+    pub(crate) fn count_late_finding(&self, update: &mut ObjectUpdate<'_, S>, agent_id: &str) {
+        update.outputs.counts.late_reports += 1;
+        if let Some(activity) = &self.activity {
+            activity.late_finding(agent_id, update.now_ms);
+        }
     }
 
     /// Counts a report that is too old for a vote, and notes its agent for the API.

@@ -2,7 +2,7 @@
 
 use crate::{
     object::{Object, is_routine},
-    scenario::{Scenario, VoteOf},
+    scenario::{Scenario, VoteOf, VoteValue as _},
     update::ObjectUpdate,
     votes::{Opinion, Pace, StoredValue, checks::Check, pace::Status, packed::VoteHead},
 };
@@ -17,6 +17,23 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
                 .is_some_and(|vote| self.processor.threshold.is_reached_by(vote))
         };
         is_routine::<S>(vote) || self.processor.problems_are_findings && !is_alert && is_problem()
+    }
+
+    /// Is it a finding that reports a problem by itself? Events and bans do not.
+    pub(crate) fn is_problem_finding(&self, check: &Check) -> bool {
+        check.is_alert()
+            && (check.is_finding()
+                || self.is_unnamed_finding(check.vote, check.began_at_ms.is_some()))
+    }
+
+    /// Like [`Self::is_problem_finding`], for a problem without a name. A number is only a part of a sum or a mean.
+    #[inline]
+    pub(crate) fn is_unnamed_finding(&self, vote: StoredValue, is_alert: bool) -> bool {
+        self.processor.problems_are_findings
+            && !is_alert
+            && vote
+                .read::<VoteOf<S>>()
+                .is_some_and(|vote| vote.number().is_none())
     }
 
     /// The pace of the plain vote `new`, which replaces `old`.
@@ -67,7 +84,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
     #[inline(never)]
     fn pace_after(&self, (last, pace): (Status, Pace), next: Status) -> Pace {
         let pace = pace.after(last, next, self.now_ms);
-        if self.stores_paces {
+        if self.stores_new_sections {
             pace
         } else {
             pace.short()

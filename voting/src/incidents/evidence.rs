@@ -11,7 +11,7 @@ use common::{
 };
 
 use crate::{
-    scenario::{Scenario, VoteOf},
+    scenario::{Scenario, VoteOf, measurement},
     update::{Codecs, ScenarioProcessor},
     votes::{Measurement, StoredVote, Votes, first_report::TroubleThreshold},
 };
@@ -100,7 +100,7 @@ impl<S: Scenario> Codecs<S> {
         mut found: impl FnMut(Measurement<'_>, i64),
     ) {
         self.read_votes(votes, is_wanted, |report, vote| {
-            found(scenario.measurement(report), vote.observed_at_ms);
+            found(measurement(scenario, report), vote.observed_at_ms);
         });
     }
 
@@ -116,7 +116,7 @@ impl<S: Scenario> Codecs<S> {
             && let Some(writer) = self.registry.as_ref().and_then(|all| all.known(id))
             && let Ok(report) = self.report.read(&writer, datum, &mut converted)
         {
-            found(scenario.measurement(&report));
+            found(measurement(scenario, &report));
         } else {
             found(Measurement::default());
         }

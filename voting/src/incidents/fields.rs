@@ -137,7 +137,50 @@ fn fill(
     }
 }
 
+impl<S: Scenario> Object<S> {
+    /// Can this problem report change the fields of the open incident? Finding them again costs far more than this test.
+    #[inline(always)]
+    pub(crate) fn may_get_other_fields(&self, scenario: &S, report: &S::Read<'_>) -> bool {
+        let Some(details) = self.incident_details() else {
+            return false;
+        };
+        let is_other = |name: &&str| {
+            let known = || details.fields.as_ref()?.get(name);
+            S::report_field(report, name).is_some_and(|value| Some(&value) != known())
+        };
+        match scenario.report_fields() {
+            [] => details.fields.is_some(),
+            names => names.iter().any(is_other),
+        }
+    }
+}
+
 impl<S: Scenario> ObjectUpdate<'_, S> {
+    /// Gives the incident the present fields, after a problem report that has published no state.
+    #[inline(never)]
+    pub(super) fn update_fields(&self, object: &mut Object<S>) {
+        let scenario = self.processor.judge();
+        let fields = match scenario.report_fields() {
+            [] if object.awaits_schema(scenario) => None,
+            [] => object.own_fields(scenario, self.object_id(), self.now_ms),
+            names => Some(
+                self.processor
+                    .codecs
+                    .find_fields(&scenario, object, names)
+                    .fields,
+            ),
+        };
+        let alarm = object
+            .incident
+            .as_mut()
+            .filter(|open| open.phase == Phase::Alarm);
+        if let Some(details) = alarm.and_then(|open| open.details.as_mut())
+            && let Some(fields) = fields.filter(|fields| !fields.is_empty())
+        {
+            details.fields = Some(fields);
+        }
+    }
+
     /// Gives the incident the fields of a state that is about to be published with an alarm. Warns if some could not be read.
     #[inline]
     pub(crate) fn store_fields(&self, object: &mut Object<S>, published: &Explanation) {

@@ -11,7 +11,7 @@ use common::{
 use streams::{store::hash_index::to_u32, task::epoch::Destination};
 
 use crate::{
-    counting::tally::VotePosition,
+    counting::{reports::ReportedProblem, tally::VotePosition},
     incidents::findings::add_finding,
     object::{Object, verdict_at},
     scenario::{Scenario, VoteOf},
@@ -19,20 +19,22 @@ use crate::{
     votes::{Measurement, Opinion, first_report::FirstAlarmReport},
 };
 
+mod changes;
 pub(crate) mod evidence;
 mod fields;
 pub(crate) mod findings;
 
 impl<S: Scenario> ObjectUpdate<'_, S> {
-    /// Notes a fresh report of trouble, after it was stored at `position`.
+    /// Notes a fresh report of trouble, after it was stored at `position`. Returns `true` if the state must be published with it.
     #[inline]
     pub(crate) fn note_trouble<'r>(
         &self,
         object: &mut Object<S>,
         position: VotePosition,
+        problem: ReportedProblem,
         opinion: &Opinion<'_, VoteOf<S>>,
         measure: impl Fn() -> Measurement<'r>,
-    ) {
+    ) -> bool {
         if !object.is_normal() {
             evidence::raise(&mut object.evidence, measure());
         }
@@ -45,7 +47,9 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
                 let measured = measure();
                 incident.measure(measured.kind, measured.rate, at_ms);
                 if let Some(details) = &mut incident.details {
-                    add_finding(details, opinion.agent_id, opinion.verdict, measured, at_ms);
+                    let vote = (opinion.agent_id, opinion.verdict, at_ms);
+                    let news = add_finding::<S>(details, vote, measured, problem);
+                    return self.must_publish(object, news);
                 }
             }
             _ => object.trouble.begin(FirstAlarmReport {
@@ -53,30 +57,43 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
                 vote: to_u32(position.index()),
             }),
         }
+        false
     }
 
     /// Adds the latest measurements to the open incident, if there is one.
     #[inline(always)]
-    pub(crate) fn measure_incident(&self, object: &mut Object<S>, is_published: bool) {
+    pub(crate) fn measure_incident(
+        &self,
+        object: &mut Object<S>,
+        found: &Effects,
+        is_published: bool,
+    ) {
         if object.incident.is_none() {
             return;
         }
-        self.note_total(object, is_published);
+        if is_published || self.is_sampled(object) {
+            self.note_total(object);
+            if found.may_change_fields && !is_published {
+                self.update_fields(object);
+            }
+        }
         if object.checks.is_some() {
             object.note_event_alarm();
         }
     }
 
-    /// Adds the [total](Scenario::total) of an object in trouble to its evidence and its incident. This reads all votes, so
-    /// an object with very many agents is only sampled, unless it `is_published`.
+    /// The total and the fields can need all votes, so an object with very many agents gets them only with some of its reports.
     #[inline(always)]
-    fn note_total(&self, object: &mut Object<S>, is_published: bool) {
+    fn is_sampled(&self, object: &Object<S>) -> bool {
         /// The average number of stored votes that one new report may cause to be read.
         const READS: u64 = 32;
         let agents = object.votes.len() as u64;
-        if agents > READS && !is_published && self.now_ms.unsigned_abs() % agents >= READS {
-            return;
-        }
+        agents <= READS || self.now_ms.unsigned_abs() % agents < READS
+    }
+
+    /// Adds the [total](Scenario::total) of an object in trouble to its evidence and its incident.
+    #[inline(always)]
+    fn note_total(&self, object: &mut Object<S>) {
         let total = self.total(object);
         if total.is_some() && !object.is_normal() {
             evidence::raise(&mut object.evidence, Measurement::new(None, total));
@@ -120,6 +137,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         let calm_for_ms = self.processor.calm_for_ms;
         match (&mut object.incident, input) {
             (Some(incident), _) => {
+                self.add_late_alarm(incident);
                 let has_escalated = incident.see(input, self.now_ms, calm_for_ms);
                 // The operator has acknowledged a less serious alarm than this one.
                 if has_escalated {
@@ -178,7 +196,8 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         let total = self.total(object).filter(|_| object.override_.is_none());
         incident.measure(None, total, self.now_ms);
         list_agents(&mut incident, object, total.is_some(), began_ms);
-        incident.details = Some(self.first_details(object, total.is_some()));
+        self.add_first_details(&mut incident, object, total.is_some());
+        date_by_first_finding(&mut incident);
         object.trouble.forget();
         object.expire_dismissal();
         if let Some(checks) = &mut object.checks {
@@ -336,6 +355,18 @@ fn list_agents<S: Scenario>(
         // The clock of an agent can be ahead.
         at_ms: at_ms.min(began_ms),
     });
+}
+
+/// The votes have only the latest finding of each agent, and none of a late alarm.
+fn date_by_first_finding(incident: &mut Incident) {
+    let details = incident.details.iter().filter(|all| all.is_about_findings);
+    let findings = details.flat_map(|all| &all.findings);
+    if let Some(first) = findings.min_by_key(|finding| finding.at_ms) {
+        incident.first_report = Some(FirstReport {
+            agent_id: first.agent_id.clone(),
+            at_ms: first.at_ms.min(incident.began_ms),
+        });
+    }
 }
 
 fn is_in_phase<S: Scenario>(object: &Object<S>, phase: Phase) -> bool {

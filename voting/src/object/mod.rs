@@ -1,6 +1,8 @@
 //! The state of one object: the latest report of each agent, the tally of fresh votes, what operators have set, the
 //! evidence, the incident, and the decision. This code is pure.
 
+use std::borrow::Cow;
+
 use common::{
     kafka::topics::LARGEST_RECORD_BYTES,
     schema::{
@@ -17,8 +19,9 @@ use crate::{
     silences::SilenceSchedule,
     votes::{
         AnyTally as _, StoredValue, Votes,
-        checks::{Check, Checks},
+        checks::{AgentChecks, Check, Checks},
         first_report::{AlarmVotes, TroubleThreshold},
+        past::PastFindings,
     },
 };
 
@@ -118,6 +121,8 @@ pub struct Object<S: Scenario> {
     pub(crate) early_reports: Option<Box<early::EarlyReports>>,
     /// `None` unless an alarm is held, or was dismissed.
     pub(crate) hold: Option<Box<parts::AlarmHold>>,
+    /// `None` unless findings are kept for late ones, or were left out.
+    pub(crate) past: Option<Box<PastFindings>>,
     pub(crate) tally: S::Tally,
 }
 
@@ -143,6 +148,7 @@ impl<S: Scenario> Default for Object<S> {
             copies: None,
             early_reports: None,
             hold: None,
+            past: None,
             tally: S::Tally::empty(),
         }
     }
@@ -270,6 +276,24 @@ impl<S: Scenario> Object<S> {
     }
 }
 
+impl<S: Scenario> Object<S> {
+    /// Each problem report that counts, with its agent. A plain vote is a check without a name.
+    pub(crate) fn problems(&self) -> impl Iterator<Item = (&str, Cow<'_, Check>)> {
+        let votes = self.votes.iter();
+        let troubled = votes.filter(|vote| vote.counted && self.is_trouble(vote.verdict));
+        troubled.flat_map(|vote| {
+            let agent = self.checks.as_ref().and_then(|all| all.of(vote.agent));
+            let open = agent.into_iter().flat_map(AgentChecks::open);
+            let plain = agent.is_none().then(|| Check {
+                report: vote.report.concat(),
+                ..self.plain_check(&vote)
+            });
+            let checks = open.map(Cow::Borrowed).chain(plain.map(Cow::Owned));
+            checks.map(move |check| (vote.agent_id(), check))
+        })
+    }
+}
+
 /// The state that a decision has replaced, if there was one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replaced(pub(crate) Option<CurrentState>);
@@ -331,8 +355,8 @@ pub fn verdict_at<V: Verdict>(index: u8) -> Option<V> {
 }
 
 /// The bytes of a report, from its `parts`, for an imagined or awaited vote. They are left out unless the scenario reads them.
-pub(crate) fn report_for<S: Scenario>(parts: &[&[u8]]) -> Vec<u8> {
-    match S::READS_REPORTS {
+pub(crate) fn report_for<S: Scenario>(scenario: &S, parts: &[&[u8]]) -> Vec<u8> {
+    match scenario.reads_reports() {
         true => parts.concat(),
         false => Vec::new(),
     }

@@ -28,6 +28,7 @@ use crate::{
         checks::Checks,
         first_report::{AlarmVotes, FirstAlarmReport},
         packed,
+        past::PastFindings,
         row_part::{append, append_with_length},
     },
 };
@@ -74,6 +75,10 @@ const DETAILS_SECTION: u8 = 11;
 const PACES_SECTION: u8 = 12;
 /// The tag of the section with [`Exclusions::from_before_mute`].
 const BEFORE_MUTE_SECTION: u8 = 13;
+/// The tag of the section with the [later part](details::later_part) of the [`IncidentDetails`].
+const LATER_DETAILS_SECTION: u8 = 14;
+/// The tag of the section with the [`PastFindings`].
+const PAST_SECTION: u8 = 15;
 /// Typical length of the head of a row, in bytes.
 const USUAL_HEAD_BYTES: usize = 32;
 
@@ -100,6 +105,7 @@ impl<S: Scenario> Value for Object<S> {
             || self.override_.is_some()
             || self.early_reports.is_some()
             || self.hold.is_some()
+            || self.past.is_some()
             || self.exclusions.is_some()
             || self.incident_details().is_some()
         {
@@ -177,6 +183,7 @@ impl<S: Scenario> Value for Object<S> {
             event_alarm,
             early_reports,
             hold,
+            past,
         } = read(bytes)?;
         let mut tally = S::Tally::empty();
         let mut trouble = AlarmVotes::default();
@@ -211,6 +218,7 @@ impl<S: Scenario> Value for Object<S> {
             event_alarm,
             early_reports,
             hold,
+            past,
             tally,
         })
     }
@@ -233,10 +241,15 @@ impl<S: Scenario> Value for Object<S> {
             + self.grace.as_ref().map_or(0, |grace| grace.bytes())
             + self.schedule.as_ref().map_or(0, |one| one.bytes())
             + self.early_reports.as_ref().map_or(0, |all| all.bytes())
+            + self.past.as_ref().map_or(0, |all| all.bytes())
     }
 
     fn stored_bytes(&self) -> usize {
-        USUAL_HEAD_BYTES + self.votes.stored_bytes() + self.incident_bytes() + self.checks_bytes()
+        USUAL_HEAD_BYTES
+            + self.votes.stored_bytes()
+            + self.incident_bytes()
+            + self.checks_bytes()
+            + self.past.as_ref().map_or(0, |all| all.bytes())
     }
 
     fn class(&self) -> Option<u8> {
@@ -319,6 +332,14 @@ impl<S: Scenario> Object<S> {
             sections.push(BEFORE_MUTE_SECTION);
             append_with_length(&mut sections, &all.from_before_mute);
         }
+        if let Some(part) = self.incident_details().and_then(details::later_part) {
+            sections.push(LATER_DETAILS_SECTION);
+            append_with_length(&mut sections, &part);
+        }
+        if let Some(past) = &self.past {
+            sections.push(PAST_SECTION);
+            append_with_length(&mut sections, past);
+        }
         if !sections.is_empty() {
             out.push(SECTIONS_LAYOUT);
             packed::put_bytes(out, &sections);
@@ -336,6 +357,14 @@ impl<S: Scenario> Object<S> {
             all.from_before_mute.clear();
         }
         self.exclusions.take_if(|all| all.is_empty());
+        if let Some(details) = self
+            .incident
+            .as_mut()
+            .and_then(|open| open.details.as_mut())
+        {
+            details::remove_later_part(details);
+        }
+        self.past = None;
     }
 
     /// Appends the [`Head`] as postcard would, in a third of the time.
@@ -469,6 +498,7 @@ pub(crate) struct ObjectRow {
     pub(crate) event_alarm: Option<Box<EventAlarm>>,
     pub(crate) early_reports: Option<Box<EarlyReports>>,
     pub(crate) hold: Option<Box<AlarmHold>>,
+    pub(crate) past: Option<Box<PastFindings>>,
 }
 
 /// Can the object in this row have a part that is stored in a section?
@@ -582,6 +612,8 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
     let details = take_prefix(&mut sections, DETAILS_SECTION)?;
     let paces = take_prefix(&mut sections, PACES_SECTION)?;
     let from_before_mute = take_prefix(&mut sections, BEFORE_MUTE_SECTION)?;
+    let later_details = take_prefix(&mut sections, LATER_DETAILS_SECTION)?;
+    let past = take_prefix(&mut sections, PAST_SECTION)?;
     if let Some(tag) = sections.first() {
         return Err(format!(
             "section {tag} was written by another version of this service"
@@ -624,12 +656,15 @@ pub(crate) fn read(row: &[u8]) -> Result<ObjectRow, String> {
         event_alarm,
         early_reports,
         hold,
+        past: past.map(|mut bytes| take(&mut bytes)).transpose()?,
     };
     if let Some(set) = &mut row.override_ {
         set.ends_with_incident = is_dismissal;
     }
     if let Some(open) = &mut row.incident {
-        open.details = details.map(details::decode).transpose()?;
+        open.details = details
+            .map(|bytes| details::decode(bytes, later_details))
+            .transpose()?;
     }
     if let Some((checks, mut bytes)) = row.checks.as_mut().zip(paces) {
         checks.set_paces(take(&mut bytes)?);

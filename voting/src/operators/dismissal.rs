@@ -122,6 +122,7 @@ impl<S: Scenario> Object<S> {
             self.discard_checks(agent_id, &is_discarded);
         }
         self.grace = None;
+        self.past = None;
         self.trouble.forget();
         self.hold = Some(Box::new(AlarmHold {
             verdict: None,

@@ -325,6 +325,10 @@ impl<S: Scenario> Object<S> {
     /// Discards the vote of an agent, with all its checks. Returns `true` if it was a vote for trouble.
     pub(crate) fn withdraw(&mut self, agent_id: &str, withdrawal: Withdrawal) -> bool {
         self.discard_vote(agent_id);
+        if let Some(past) = &mut self.past {
+            past.findings.retain(|old| old.agent_id != agent_id);
+        }
+        self.past.take_if(|past| past.is_empty());
         let vote = self.votes.find(agent_id).ok().map(|at| self.votes.head(at));
         let order = vote.map_or((0, 0), |vote| (vote.observed_at_ms, vote.sequence));
         let all = self.exclusions.get_or_insert_default();

@@ -31,7 +31,11 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         if let Some(before) = excluded_before {
             self.note_mutes(object, &before);
         }
+        let unmuted = applied
+            .has_added_trouble
+            .then(|| self.add_unmuted_problems(object));
         Effects {
+            must_publish: unmuted.is_some_and(|found| found.must_publish),
             has_excluded_trouble: applied.has_removed_trouble,
             has_trouble_ended: applied.has_removed_trouble,
             is_new_problem: applied.has_added_trouble,

@@ -31,6 +31,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         } else {
             self.postpone_timer(object, found.next_ms);
         }
+        found.add(self.restore_worst_repeats(object));
         if let Some(original) = self.original {
             object.note_copy(original, expiry_ms);
         }
@@ -44,7 +45,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         found.add(self.follow_dismissal(object, found));
         let has_changed = has_state && self.decide(object, cause, found);
         found.add(self.follow_incident(object, cause, found, has_changed || is_due));
-        self.measure_incident(object, has_changed);
+        self.measure_incident(object, found, has_changed);
         if has_changed {
             self.publish(object);
         }
@@ -52,7 +53,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
             self.remove_closed_incident(object);
         }
         self.schedule_timer(object, found, is_due);
-        if !self.stores_paces {
+        if !self.stores_new_sections {
             object.remove_new_sections();
         }
     }
@@ -97,7 +98,12 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
                 evidence::raise(&mut object.evidence, measured);
             });
         }
-        let why = self.explain(object);
+        let mut why = self.explain(object);
+        self.note_verdict(object, &why);
+        if self.late_alarm.is_some() {
+            // Only the incident knows its reason.
+            why = self.explain(object);
+        }
         self.store_fields(object, &why);
         self.emit(object, &why);
         if is_normal {

@@ -29,7 +29,7 @@ pub mod view;
 
 pub use crate::{
     counting::clocks::check_time,
-    update::{Codecs, ScenarioProcessor, keys},
+    update::{Codecs, ReportIds, ScenarioProcessor, keys},
 };
 
 impl<S: Scenario> TaskProcessor for ScenarioProcessor<S> {
@@ -37,7 +37,6 @@ impl<S: Scenario> TaskProcessor for ScenarioProcessor<S> {
 
     const TASK_DUTIES: TaskDuties = TaskDuties {
         stores_source_positions: true,
-        awaits_stored_schemas: S::READS_REPORTS,
         dates_copies: true,
         ..TaskDuties::NONE
     };
@@ -113,6 +112,10 @@ impl<S: Scenario> TaskProcessor for ScenarioProcessor<S> {
             at_ms: opinion.observed_at_ms,
             is_by_instance: clocks::is_dated_by_the_api(&opinion),
         })
+    }
+
+    fn awaits_stored_schemas(&self) -> bool {
+        self.scenario.reads_reports()
     }
 
     fn revisits(&self) -> bool {

@@ -342,7 +342,7 @@ pub fn votes_needed<S: Scenario>(
     now_ms: i64,
 ) -> Result<BTreeMap<&'static str, Option<u32>>, String> {
     let mut needed = BTreeMap::new();
-    for (verdict, index, value) in votable::<S>() {
+    for (verdict, index, value) in votable(scenario) {
         let mut object = Object::<S>::decode(row)?;
         let mut votes = 0;
         while !has_verdict(&object, index) && votes < MAX_VOTES {
@@ -372,7 +372,7 @@ pub fn agents_needed<S: Scenario>(
     slots.retain(|slot| slot.counted);
     slots.sort_by_key(|slot| std::cmp::Reverse(slot.weight));
     let mut needed = BTreeMap::new();
-    for (verdict, index, value) in votable::<S>() {
+    for (verdict, index, value) in votable(scenario) {
         let mut object = Object::<S>::decode(row)?;
         let mut agents = slots.iter().filter(|slot| slot.verdict == index).count();
         let others = slots.iter().filter(|slot| slot.verdict != index);
@@ -430,8 +430,10 @@ fn has_routine_verdict<S: Scenario>(object: &Object<S>) -> bool {
 }
 
 /// The verdicts for which votes can be imagined, each with its index and as a vote. An imagined vote has no report.
-fn votable<S: Scenario>() -> impl Iterator<Item = (S::Verdict, u8, VoteOf<S>)> {
-    let verdicts = S::Verdict::all().iter().filter(|_| !S::READS_REPORTS);
+fn votable<S: Scenario>(scenario: &S) -> impl Iterator<Item = (S::Verdict, u8, VoteOf<S>)> {
+    let verdicts = S::Verdict::all()
+        .iter()
+        .filter(|_| !scenario.reads_reports());
     verdicts.filter_map(|verdict| {
         let index = verdict_index(*verdict);
         let vote = VoteOf::<S>::from_index(index).filter(|vote| vote.label() == verdict.name())?;

@@ -1,5 +1,7 @@
 //! What a rule knows about an object when it decides.
 
+use std::ops::ControlFlow;
+
 use common::schema::number::without_noise;
 
 use super::{Histogram, Scenario, VoteOf, judge::Judge};
@@ -121,18 +123,38 @@ impl<'c, S: Scenario> Case<'c, S> {
     pub fn findings(&self) -> impl Iterator<Item = S::Report> + use<'c, S> {
         let judge = self.reading_judge();
         let checks = self.checks;
-        let threshold = TroubleThreshold::new(judge.trouble_from());
+        self.troubled_votes()
+            .flat_map(move |vote| match checks_of(checks, &vote) {
+                None => Vec::from_iter(judge.decode(&vote.report.concat())),
+                Some(agent) => agent
+                    .open()
+                    .filter_map(|check| judge.decode(&check.report))
+                    .collect(),
+            })
+    }
+
+    /// Like [`Self::findings`], for a scenario that knows only at run time whether it reads reports. `look` gets each report without a
+    /// copy of its texts, until it breaks.
+    #[doc(hidden)]
+    pub fn read_findings(&self, mut look: impl FnMut(&S::Read<'_>) -> ControlFlow<()>) {
+        let mut read = |report: &[u8]| {
+            let flow = self.judge.read(report, &mut look);
+            flow.unwrap_or(ControlFlow::Continue(()))
+        };
+        let _ = self
+            .troubled_votes()
+            .try_for_each(|vote| match checks_of(self.checks, &vote) {
+                None => read(&vote.report.concat()),
+                Some(agent) => agent.open().try_for_each(|check| read(&check.report)),
+            });
+    }
+
+    fn troubled_votes(&self) -> impl Iterator<Item = StoredVote<'c>> + use<'c, S> {
+        let threshold = TroubleThreshold::new(self.judge.trouble_from());
         let votes = (self.has_trouble || threshold.is_set()).then(|| self.fresh_votes());
-        let troubled = votes.into_iter().flatten().filter(move |vote| {
+        votes.into_iter().flatten().filter(move |vote| {
             let value = vote.verdict.read::<VoteOf<S>>();
             value.is_some_and(|value| threshold.is_reached_by(value))
-        });
-        troubled.flat_map(move |vote| match checks_of(checks, &vote) {
-            None => Vec::from_iter(judge.decode(&vote.report.concat())),
-            Some(agent) => agent
-                .open()
-                .filter_map(|check| judge.decode(&check.report))
-                .collect(),
         })
     }
 

@@ -41,7 +41,7 @@ impl<'a, S: Scenario> Judge<'a, S> {
         decoder: &'a Decoder<S::Report>,
         registry: Option<&'a Registry>,
     ) -> Self {
-        let registry = registry.filter(|_| S::READS_REPORTS);
+        let registry = registry.filter(|_| scenario.reads_reports());
         Self {
             scenario,
             reader: registry.map(|registry| (decoder, registry)),
@@ -66,19 +66,21 @@ impl<'a, S: Scenario> Judge<'a, S> {
 
     /// Does the vote say what its report says? With too few events, it does not.
     pub(super) fn follows_report(self, vote: &StoredVote<'_>) -> bool {
-        let reported = || {
-            let (decoder, registry) = self.reader?;
-            let value = vote.report.concat();
-            let (id, datum) = wire::split(&value).ok()?;
-            let mut scratch = Vec::new();
-            let report = decoder
-                .read(&*registry.known(id)?, datum, &mut scratch)
-                .ok()?;
-            Some(StoredValue::of(
-                checked_opinion(self.scenario, &report).ok()?.verdict,
-            ))
-        };
-        reported().is_some_and(|sent| [sent, sent.in_steps()].contains(&vote.verdict))
+        let reported = self.read(&vote.report.concat(), |report| {
+            let opinion = checked_opinion(self.scenario, report).ok()?;
+            Some(StoredValue::of(opinion.verdict))
+        });
+        let reported = reported.flatten();
+        reported.is_some_and(|sent| [sent, sent.in_steps()].contains(&vote.verdict))
+    }
+
+    /// Like [`Self::decode`], but passes the report to `look` without copying its texts.
+    pub(crate) fn read<T>(self, report: &[u8], look: impl FnOnce(&S::Read<'_>) -> T) -> Option<T> {
+        let (decoder, registry) = self.reader?;
+        let (id, datum) = wire::split(report).ok()?;
+        let mut scratch = Vec::new();
+        let report = decoder.read(&*registry.known(id)?, datum, &mut scratch);
+        Some(look(&report.ok()?))
     }
 
     /// Would the scenario miss the report of this vote, only because its schema was not looked up yet?

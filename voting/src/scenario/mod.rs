@@ -10,6 +10,7 @@
 //! | who has voted, the previous verdict, or the time | [`Scenario::decide_case`] |
 //! | other fields of the reports, such as a region | [`Case::findings`] or [`Case::reports`], with [`Scenario::READS_REPORTS`] |
 //! | several findings of one agent | [`Scenario::finding`] |
+//! | an alarm that stays until an operator releases it | [`Scenario::held_verdicts`] |
 //! | records of a source topic that are not reports | [`Scenario::reports_in`] |
 //! | fields of your own in each state | [`Scenario::fields`] |
 //! | agents that report only trouble | [`Scenario::is_normal_without_votes`] |
@@ -251,8 +252,8 @@ pub trait Scenario: Sized + Send + Sync + 'static {
     /// only the agent's earlier report with this name, and [`Case::findings`] has all that are current. The agent still has one
     /// vote: that of its most serious finding. A normal report ends the finding that it names, or all if it names none.
     ///
-    /// Only the first 200 bytes are used, and an agent can have 100 findings about an object. A report with a `check_id` has that
-    /// name instead. By default, each report replaces the agent's previous one.
+    /// Only the first 200 bytes are used. An agent can have 100 findings about an object; then the mildest and oldest gives way.
+    /// A report with a `check_id` has that name instead. By default, each report replaces the agent's previous one.
     fn finding<'r>(&self, _report: &'r Self::Read<'_>) -> Option<&'r str> {
         None
     }
@@ -356,10 +357,30 @@ pub trait Scenario: Sized + Send + Sync + 'static {
         None
     }
 
-    /// The alarms that stay once the votes have decided them, until an operator releases them.
-    #[doc(hidden)]
+    /// The alarms that stay once the rule has decided them, until an operator releases them. Findings can raise such an alarm even if
+    /// they arrive up to a day late. By default, no alarm is held.
     fn held_verdicts(&self) -> &[Self::Verdict] {
         &[]
+    }
+
+    /// Is each problem report a finding whose fields the rule reads? A report in JSON then needs no verdict.
+    #[doc(hidden)]
+    fn counts_findings(&self) -> bool {
+        false
+    }
+
+    /// A hash of the values by which the rule tells findings apart, such as their tactic. At a limit, the last finding with these
+    /// values stays.
+    #[doc(hidden)]
+    fn finding_group(&self, _report: &Self::Read<'_>) -> u64 {
+        0
+    }
+
+    /// Does a decision read stored reports? A rule file says so only at run time.
+    #[doc(hidden)]
+    #[inline(always)]
+    fn reads_reports(&self) -> bool {
+        Self::READS_REPORTS || self.counts_findings()
     }
 
     /// The fields that a state takes from the stored reports, instead of from [`Self::fields`]. Unlike with
@@ -418,4 +439,15 @@ pub fn checked_opinion<'r, S: Scenario>(
         return Err("the vote is NaN, and not a number".to_owned());
     }
     Ok(opinion)
+}
+
+/// What an agent has measured. A finding without a kind has its name instead.
+#[inline(always)]
+pub(crate) fn measurement<'r, S: Scenario>(
+    scenario: &S,
+    report: &'r S::Read<'_>,
+) -> Measurement<'r> {
+    let measured = scenario.measurement(report);
+    let name = || scenario.finding(report).filter(|name| !name.is_empty());
+    Measurement::new(measured.kind.or_else(name), measured.rate)
 }

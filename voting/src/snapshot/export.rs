@@ -7,7 +7,8 @@ use super::{
     Vocabulary,
     object::{
         ExportedAwaited, ExportedCheck, ExportedGrace, ExportedHistory, ExportedObject,
-        ExportedOverride, ExportedRecord, ExportedState, ExportedTransition, ExportedVote,
+        ExportedOverride, ExportedPastFinding, ExportedRecord, ExportedState, ExportedTransition,
+        ExportedVote,
     },
 };
 use crate::{
@@ -39,6 +40,7 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
         event_alarm,
         early_reports,
         hold,
+        past,
         schedule,
         // After an import, all objects are compared with the present mutes and silences.
         last_change: _,
@@ -46,6 +48,13 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
         votes: _,
     } = row;
     let hold = hold.unwrap_or_default();
+    let past = past.unwrap_or_default();
+    let past_findings = past.findings.iter().map(|one| ExportedPastFinding {
+        agent_id: one.agent_id.clone(),
+        first_ms: one.first_ms,
+        content: one.content,
+        check: check(&one.check, names),
+    });
     Ok(ExportedObject {
         id: id.to_owned(),
         state: current.map(|current| ExportedState {
@@ -88,6 +97,8 @@ pub fn export_object(id: &str, row: &[u8], names: &Vocabulary) -> Result<Exporte
             .map(|all| all.expired.clone())
             .unwrap_or_default(),
         trouble_lasted_ms: checks.and_then(|checks| checks.trouble_lasted_ms),
+        past_findings: past_findings.collect(),
+        findings_left_out: past.left_out,
         votes,
     })
 }

@@ -13,7 +13,8 @@ use streams::{store::hash_index::to_u32, task::processor::Value as _};
 use super::{
     Vocabulary,
     object::{
-        ExportedCheck, ExportedGrace, ExportedHistory, ExportedObject, ExportedRecord, ExportedVote,
+        ExportedCheck, ExportedGrace, ExportedHistory, ExportedObject, ExportedPastFinding,
+        ExportedRecord, ExportedVote,
     },
 };
 use crate::{
@@ -29,6 +30,7 @@ use crate::{
         Opinion, StoredValue,
         checks::{AgentChecks, Check},
         first_report::{FirstAlarmReport, TroubleThreshold},
+        past::{PastFinding, PastFindings},
     },
 };
 
@@ -183,6 +185,13 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
         };
         object.hold = (hold != AlarmHold::default()).then(|| Box::new(hold));
         object.grace = exported.grace.map(|grace| Box::new(self.grace(grace)));
+        if !exported.past_findings.is_empty() || exported.findings_left_out.is_some() {
+            let findings = exported.past_findings.into_iter();
+            object.past = Some(Box::new(PastFindings {
+                findings: findings.filter_map(|one| self.past_finding(one)).collect(),
+                left_out: exported.findings_left_out,
+            }));
+        }
         for vote in &exported.votes {
             self.add_vote(&mut object, vote)
                 .with_context(|| format!("agent {}", vote.agent_id))?;
@@ -362,6 +371,16 @@ impl<'s, S: Scenario> ObjectImporter<'s, S> {
             });
         }
         Ok(stored)
+    }
+
+    /// A past finding does not count. So it is left out if the rules have no vote with its name.
+    fn past_finding(&self, exported: ExportedPastFinding) -> Option<PastFinding> {
+        Some(PastFinding {
+            check: self.check(&exported.check).ok()?,
+            agent_id: exported.agent_id,
+            first_ms: exported.first_ms,
+            content: exported.content,
+        })
     }
 
     /// An awaited vote has expired. So it is left out if the rules have no vote with its name.

@@ -20,6 +20,7 @@ use crate::{
     votes::{
         Pace, Validity,
         checks::{Events, ExpiredStatuses, Recurrence, Window},
+        past::LeftOut,
     },
 };
 
@@ -67,7 +68,19 @@ pub struct ExportedObject {
     pub(super) expired_statuses: ExpiredStatuses,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) from_before_mute: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) past_findings: Vec<ExportedPastFinding>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) findings_left_out: Option<LeftOut>,
     pub(super) votes: Vec<ExportedVote>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ExportedPastFinding {
+    pub(super) agent_id: String,
+    pub(super) first_ms: i64,
+    pub(super) content: u32,
+    pub(super) check: ExportedCheck,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -136,18 +149,20 @@ impl ExportedObject {
 
     /// The names of all votes that it has stored, with repetitions.
     fn vote_names(&self) -> impl Iterator<Item = &str> {
+        (self.votes.iter().map(|one| &*one.vote)).chain(self.checks().map(|one| &*one.vote))
+    }
+
+    /// The checks that count, are awaited, or are kept for late findings.
+    fn checks(&self) -> impl Iterator<Item = &ExportedCheck> {
         let awaited = self.grace.iter().flat_map(|grace| &grace.awaited);
-        let checks =
-            (self.votes.iter().flat_map(|vote| &vote.checks)).chain(awaited.map(|one| &one.check));
-        (self.votes.iter().map(|one| &*one.vote)).chain(checks.map(|one| &*one.vote))
+        (self.votes.iter().flat_map(|vote| &vote.checks))
+            .chain(awaited.map(|one| &one.check))
+            .chain(self.past_findings.iter().map(|one| &one.check))
     }
 
     /// The ids of the schemas of its reports, with repetitions.
     pub fn schema_ids(&self) -> impl Iterator<Item = u32> {
-        let awaited = self.grace.iter().flat_map(|grace| &grace.awaited);
-        let checks = self.votes.iter().flat_map(|vote| &vote.checks);
-        let checks = checks.chain(awaited.map(|one| &one.check));
-        let of_checks = checks.filter_map(|check| check.report.as_ref());
+        let of_checks = self.checks().filter_map(|check| check.report.as_ref());
         let of_votes = self.votes.iter().filter_map(|vote| vote.report.as_ref());
         of_votes.chain(of_checks).map(|report| report.schema)
     }

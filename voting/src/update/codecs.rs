@@ -7,7 +7,11 @@ use common::{
 use serde::de::IgnoredAny;
 use streams::task::processor::{Reason, Rejected};
 
-use crate::scenario::{Scenario, checked_opinion, judge::Judge};
+use super::settings::keeps_past_problems;
+use crate::{
+    scenario::{Scenario, VoteValue as _, checked_opinion, judge::Judge},
+    votes::first_report::TroubleThreshold,
+};
 
 /// Decodes the records of the input topic and encodes states. Shared by all tasks.
 #[derive(Debug)]
@@ -124,7 +128,7 @@ impl<S: Scenario> Codecs<S> {
         scenario: &S,
         writer: &common::avro::Schema,
         datum: &[u8],
-    ) -> Result<(String, String, i64), String> {
+    ) -> Result<ReportIds, String> {
         self.read_ids(scenario, writer, datum)
             .map_err(|rejected| rejected.detail)
     }
@@ -138,7 +142,7 @@ impl<S: Scenario> Codecs<S> {
         scenario: &S,
         writer: &common::avro::Schema,
         datum: &[u8],
-    ) -> Result<(String, String, i64), Rejected> {
+    ) -> Result<ReportIds, Rejected> {
         if writer.name != self.report.name() {
             let why = format!(
                 "the record is a {}, but the reports of this scenario are called {}",
@@ -155,17 +159,38 @@ impl<S: Scenario> Codecs<S> {
         scenario: &S,
         writer: &common::avro::Schema,
         datum: &[u8],
-    ) -> Result<(String, String, i64), Rejected> {
+    ) -> Result<ReportIds, Rejected> {
         let mut scratch = Vec::new();
         let report = self.read(writer, datum, &mut scratch)?;
         let opinion = checked_opinion(scenario, &report);
         let opinion = opinion.map_err(|why| Rejected::new(Reason::Refused, why))?;
-        Ok((
-            opinion.object_id.to_owned(),
-            opinion.agent_id.to_owned(),
-            opinion.observed_at_ms,
-        ))
+        let finding = scenario.finding(&report);
+        let is_kept = finding.is_some()
+            || opinion.verdict.number().is_none() && keeps_past_problems(scenario);
+        Ok(ReportIds {
+            object: opinion.object_id.to_owned(),
+            agent: opinion.agent_id.to_owned(),
+            observed_at_ms: opinion.observed_at_ms,
+            is_kept_finding: is_kept
+                && TroubleThreshold::new(scenario.trouble_from()).is_reached_by(opinion.verdict),
+            finding: finding.map(str::to_owned),
+        })
     }
+}
+
+/// What identifies a report.
+#[derive(Debug)]
+pub struct ReportIds {
+    /// The id of its object, as it was sent.
+    pub object: String,
+    /// The id of its agent.
+    pub agent: String,
+    /// When the agent made the observation, in ms since 1970.
+    pub observed_at_ms: i64,
+    /// Is it a finding that counts by its own time even if it is late? The fields of a check can still make it an event or an alert.
+    pub is_kept_finding: bool,
+    /// See [`Scenario::finding`].
+    pub finding: Option<String>,
 }
 
 /// A decoder for each of [`COMMAND_SCHEMAS`].

@@ -17,6 +17,8 @@ pub(crate) struct Effects {
     pub(crate) has_excluded_trouble: bool,
     /// Has a check just begun to report a problem?
     pub(crate) is_new_problem: bool,
+    /// Is the change a problem report that can give the incident other fields?
+    pub(crate) may_change_fields: bool,
     /// Has a dismissal closed the incident? The state is published with it, and then it is removed.
     pub(crate) has_closed_incident: bool,
     /// Has a new outage begun, although the verdict may be the same?
@@ -47,6 +49,7 @@ impl Effects {
         self.has_trouble_ended |= other.has_trouble_ended;
         self.has_excluded_trouble |= other.has_excluded_trouble;
         self.is_new_problem |= other.is_new_problem;
+        self.may_change_fields |= other.may_change_fields;
         self.has_closed_incident |= other.has_closed_incident;
         self.is_new_outage |= other.is_new_outage;
         self.was_active |= other.was_active;

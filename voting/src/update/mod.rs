@@ -9,6 +9,7 @@ use crate::{
     agents::changes::{Change, Suppressions},
     object::{Object, history::HistoryCommand},
     scenario::Scenario,
+    votes::checks::Check,
 };
 
 pub(crate) mod changes;
@@ -18,9 +19,17 @@ pub mod keys;
 pub(crate) mod partition;
 mod settings;
 
-pub use codecs::Codecs;
+pub use codecs::{Codecs, ReportIds};
 pub(crate) use effects::Effects;
 pub use settings::ScenarioProcessor;
+
+/// A held alarm that findings of the past have raised.
+pub(crate) struct LateAlarm {
+    /// The rule's reason at that time.
+    pub(crate) why: String,
+    /// The findings that counted then, each with its agent.
+    pub(crate) findings: Vec<(String, Check)>,
+}
 
 /// One change of one object, with what its steps need from the task.
 pub(crate) struct ObjectUpdate<'a, S: Scenario> {
@@ -33,12 +42,14 @@ pub(crate) struct ObjectUpdate<'a, S: Scenario> {
     pub(crate) command: Option<HistoryCommand>,
     /// An operator's action on an object without an incident. If the action begins one, it becomes part of that.
     pub(crate) first_action: Option<Box<IncidentAction>>,
+    /// Set if the report has raised such an alarm.
+    pub(crate) late_alarm: Option<Box<LateAlarm>>,
     /// Set while the object takes a change of the mutes or the silences for patterns.
     pub(crate) change: Option<&'a Change<'a>>,
     /// Set if the change is a copied report, or a timer that is due before that.
     pub(crate) original: Option<Original>,
-    /// Can all running instances read the parts of a row that [`Capability::Paces`] has added?
-    pub(crate) stores_paces: bool,
+    /// Can all running instances read the parts of a row that [`Capability::NewSections`] has added?
+    pub(crate) stores_new_sections: bool,
     pub(crate) clock: &'a LogClock,
     pub(crate) timers: &'a mut Timers,
     pub(crate) outputs: &'a mut Outputs,
@@ -59,9 +70,10 @@ impl<'a, S: Scenario> ObjectUpdate<'a, S> {
             suppressions: processor.partition.present(),
             command: None,
             first_action: None,
+            late_alarm: None,
             change: None,
             original: context.original,
-            stores_paces: context.all_have(Capability::Paces),
+            stores_new_sections: context.all_have(Capability::NewSections),
             clock: context.clock,
             timers: &mut *context.timers,
             outputs: &mut *context.outputs,

@@ -23,6 +23,8 @@ pub struct ScenarioProcessor<S: Scenario> {
     pub(crate) lifetimes: Lifetimes,
     /// Is an object without votes normal even during an alarm, as with `--quorum 0`? Then each problem report is a finding.
     pub(crate) problems_are_findings: bool,
+    /// See [`keeps_past_problems`].
+    pub(crate) keeps_past_problems: bool,
     /// An idle object is removed after this time, in ms.
     pub(crate) forget_after_ms: Option<i64>,
     pub(crate) rules: RulesId,
@@ -49,6 +51,16 @@ pub struct ScenarioProcessor<S: Scenario> {
     pub(crate) ignores_records: bool,
 }
 
+fn problems_are_findings<S: Scenario>(scenario: &S) -> bool {
+    panics::catch(|| Object::is_absence_normal(Judge::without_reports(scenario))).unwrap_or(false)
+}
+
+/// Are findings kept for late ones even if they have no name? They are if the rule counts findings, or holds an alarm.
+pub(super) fn keeps_past_problems<S: Scenario>(scenario: &S) -> bool {
+    (scenario.counts_findings() || !scenario.held_verdicts().is_empty())
+        && problems_are_findings(scenario)
+}
+
 impl<S: Scenario> ScenarioProcessor<S> {
     /// Creates a processor. Reports observed more than `max_skew_ms` in the future count from their arrival.
     #[must_use]
@@ -56,10 +68,8 @@ impl<S: Scenario> ScenarioProcessor<S> {
         Self {
             forget_after_ms: scenario.forget_after_ms(),
             lifetimes: Lifetimes::new(scenario.freshness_ms(), scenario.is_freshness_a_limit()),
-            problems_are_findings: panics::catch(|| {
-                Object::is_absence_normal(Judge::without_reports(&*scenario))
-            })
-            .unwrap_or(false),
+            problems_are_findings: problems_are_findings(&*scenario),
+            keeps_past_problems: keeps_past_problems(&*scenario),
             rules: RulesId::default(),
             threshold: TroubleThreshold::new(scenario.trouble_from()),
             weights: BTreeMap::new(),
@@ -92,6 +102,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             scenario: new.scenario,
             threshold: new.threshold,
             problems_are_findings: new.problems_are_findings,
+            keeps_past_problems: new.keeps_past_problems,
             lifetimes: new.lifetimes,
             ..self
         }

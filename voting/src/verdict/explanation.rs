@@ -8,7 +8,10 @@ use common::{
 use itertools::Itertools as _;
 
 use crate::{
-    object::{CurrentState, MAX_WHY_BYTES, Object, parts::GracePeriod, verdict_at, verdict_index},
+    object::{
+        CurrentState, MAX_WHY_BYTES, Object, parts::GracePeriod, verdict_at, verdict_index,
+        verdict_name,
+    },
     scenario::{Scenario, judge::Judge},
     votes::StoredVote,
 };
@@ -35,7 +38,6 @@ impl<S: Scenario> Object<S> {
         if self.awaits_schema(scenario) {
             return Explanation::default();
         }
-        let fields = panics::catch(|| scenario.fields(object_id, &self.case(scenario, now_ms)));
         let reason = panics::catch(|| self.reason(scenario, now_ms)).ok();
         let kept = self
             .grace
@@ -48,12 +50,24 @@ impl<S: Scenario> Object<S> {
                 .as_ref()
                 .and_then(|current| self.describe(reason, current, scenario, now_ms)),
             kept_until_ms: kept.and_then(GracePeriod::last_end_ms),
-            fields: fields.ok().filter(|fields| !fields.is_empty()),
+            fields: self.own_fields(scenario, object_id, now_ms),
             lacks_fields: false,
         }
     }
 
-    /// The chain's reason. Whether all votes are ends of alerts changes no verdict, so it is not found out for each report.
+    /// See [`Scenario::fields`].
+    #[inline]
+    pub(crate) fn own_fields(
+        &self,
+        scenario: Judge<'_, S>,
+        object_id: &str,
+        now_ms: i64,
+    ) -> Option<Fields> {
+        let fields = panics::catch(|| scenario.fields(object_id, &self.case(scenario, now_ms)));
+        fields.ok().filter(|fields| !fields.is_empty())
+    }
+
+    /// The chain's reason. Whether all normal votes are ends of alerts changes no verdict, so it is not found out for each report.
     fn reason(&self, scenario: Judge<'_, S>, now_ms: i64) -> VerdictReason {
         match self.conclude(scenario, now_ms).2 {
             VerdictReason::Rule if self.is_normal() && self.has_only_ended_alerts() => {
@@ -66,7 +80,7 @@ impl<S: Scenario> Object<S> {
     /// Does the scenario read reports, and is the schema of a fresh one still unknown?
     #[inline(always)]
     pub(crate) fn awaits_schema(&self, scenario: Judge<'_, S>) -> bool {
-        S::READS_REPORTS
+        scenario.reads_reports()
             && self
                 .votes
                 .iter()
@@ -101,14 +115,36 @@ impl<S: Scenario> Object<S> {
             ),
             _ => return self.why(current, scenario, now_ms),
         };
-        let (verdict, basis) = self.apply_rule(scenario, now_ms).decision.parts();
-        let is_same = self.has_state(verdict.map(verdict_index), basis);
+        let words = self.rule_words(scenario, now_ms);
+        let is_held = reason == Some(VerdictReason::Held);
         joined(
             step,
-            is_same
-                .then(|| self.why(current, scenario, now_ms))
-                .flatten(),
+            words.or_else(|| self.raised_by(current).filter(|_| is_held)),
         )
+    }
+
+    /// The rule's own words, if it gives the verdict of the state.
+    pub(crate) fn rule_words(&self, scenario: Judge<'_, S>, now_ms: i64) -> Option<String> {
+        let (verdict, basis) = self.apply_rule(scenario, now_ms).decision.parts();
+        let current = self.current.as_ref();
+        let current = current.filter(|_| self.has_state(verdict.map(verdict_index), basis))?;
+        self.why(current, scenario, now_ms)
+    }
+
+    /// Why the object got its verdict, according to its incident.
+    fn raised_by(&self, current: &CurrentState) -> Option<String> {
+        let verdict = verdict_name::<S>(current.verdict);
+        let changes = &self.incident_details()?.changes;
+        let mut own = changes.iter().filter(|change| change.verdict == verdict);
+        let why = own.find_map(|change| change.why.as_deref());
+        why.filter(|_| self.override_.is_none())
+            .map(|why| format!("raised by {why}"))
+    }
+
+    /// Says that findings do not count because of a limit.
+    fn describe_left_out(&self) -> Option<String> {
+        let count = self.past.as_ref()?.left_out?.count;
+        Some(format!("milder or older findings left out: {count}"))
     }
 
     /// The explanation in a state: the scenario's reason for the verdict, the events behind it, and the votes that are
@@ -126,6 +162,7 @@ impl<S: Scenario> Object<S> {
             .is_none()
             .then(|| name_agents("no longer reporting", self.silent_witnesses()));
         let why = joined(joined(why, events), silent.flatten());
+        let why = joined(why, self.describe_left_out());
         joined(why, self.exclusions.as_ref().and_then(|all| all.describe()))
     }
 }

@@ -159,7 +159,11 @@ impl<S: Scenario> Object<S> {
         // If the decision depends on the time, votes lose their effect before they expire.
         let is_fading = scenario.decides_every_ms().is_some();
         let mut size = grace.bytes();
-        for (agent_id, mut check) in self.counted_checks() {
+        for (agent_id, mut check) in self.counted_checks(scenario) {
+            // A sensor does not report a finding again, and one that an outage has delayed counts by its own time.
+            if scenario.counts_findings() && check.is_alert() {
+                continue;
+            }
             // A row has no pace for an awaited vote, so it gets the end that follows from the pace.
             if check.pace.max_absence_ms().is_some() {
                 check.validity = Validity::SilentAt(check.expiry_ms(lifetimes));
@@ -199,16 +203,17 @@ impl<S: Scenario> Object<S> {
     #[cold]
     pub(crate) fn note_awaited(
         &mut self,
+        scenario: &S,
         opinion: &Opinion<'_, VoteOf<S>>,
         check_id: &str,
         report: &[u8],
     ) {
         let Some(grace) = &mut self.grace else { return };
-        let has_room = !S::READS_REPORTS || grace.bytes() + report.len() <= MAX_BYTES;
+        let has_room = !scenario.reads_reports() || grace.bytes() + report.len() <= MAX_BYTES;
         let key = (opinion.agent_id.to_owned(), check_id.to_owned());
         match grace.awaited.get_mut(&key) {
             Some(vote) if opinion.observed_at_ms < vote.resumed_ms && has_room => {
-                vote.check.report = report_for::<S>(&[report]);
+                vote.check.report = report_for(scenario, &[report]);
                 vote.check.vote = StoredValue::of(opinion.verdict);
                 vote.check.weight = opinion.weight;
                 vote.check.is_trouble = self.trouble.threshold.is_reached_by(opinion.verdict);

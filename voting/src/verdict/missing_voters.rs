@@ -73,7 +73,7 @@ impl<S: Scenario> Object<S> {
             return false;
         }
         let problems = self
-            .counted_checks()
+            .counted_checks(&scenario)
             .into_iter()
             .map(|(_, check)| check)
             .filter(|check| check.is_trouble)
@@ -100,7 +100,7 @@ impl<S: Scenario> Object<S> {
         let imagined = Vec::from_iter(votes.iter().map(|(vote, problem)| Check {
             vote: *problem,
             is_trouble: true,
-            report: report_for::<S>(&vote.report),
+            report: report_for(&*scenario, &vote.report),
             ..self.plain_check(vote)
         }));
         let agent_ids = votes.iter().map(|(vote, _)| vote.agent_id());
@@ -146,9 +146,13 @@ impl<S: Scenario> Object<S> {
         self.witnesses(|vote| vote.counted && self.is_end_of_alert(vote))
     }
 
-    /// Are there votes, and does none of them report health?
+    /// Are there normal votes, and does none of them report health?
     pub(super) fn has_only_ended_alerts(&self) -> bool {
-        let mut counted = self.votes.iter().filter(|vote| vote.counted).peekable();
+        let mut counted = self
+            .votes
+            .iter()
+            .filter(|vote| vote.counted && !self.is_trouble(vote.verdict))
+            .peekable();
         self.checks.is_some()
             && counted.peek().is_some()
             && counted.all(|vote| self.is_end_of_alert(&vote))

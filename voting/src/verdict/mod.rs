@@ -12,6 +12,7 @@ use crate::{
 pub(crate) mod explanation;
 mod grace;
 mod hold;
+mod late;
 mod missing_voters;
 mod rule;
 

@@ -128,7 +128,7 @@ impl<S: Scenario> Object<S> {
         repeated: impl Iterator<Item = (&'c str, &'c Check)>,
         now_ms: i64,
     ) -> Decision<S::Verdict> {
-        let counted = self.counted_checks();
+        let counted = self.counted_checks(&scenario);
         let counted = counted
             .iter()
             .map(|(id, check)| (*id, check, check.voted_at_ms()));
@@ -136,21 +136,7 @@ impl<S: Scenario> Object<S> {
         for (agent_id, check) in repeated {
             all.push((agent_id, check, now_ms));
         }
-        // The most serious check of an agent comes last.
-        all.sort_by_cached_key(|(agent_id, check, at_ms)| {
-            (*agent_id, seriousness::<S>(check), *at_ms)
-        });
-        let mut imagined = Self::default();
-        for (agent_id, check, at_ms) in all {
-            let vote = Opinion::new("", agent_id, check.vote, at_ms).with_weight(check.weight);
-            imagined.put_vote(imagined.position_of(agent_id), &vote, true, &check.report);
-            if S::READS_REPORTS {
-                let checks = imagined.checks.get_or_insert_default();
-                let mut agent = checks.take(agent_id).unwrap_or_default();
-                agent.insert(check.clone());
-                checks.put(agent_id, agent);
-            }
-        }
+        let imagined = Self::imagine(&scenario, all);
         let case = Case {
             tally: &imagined.tally,
             votes: &imagined.votes,
@@ -162,14 +148,34 @@ impl<S: Scenario> Object<S> {
             .unwrap_or_else(|| scenario.decide_case(&case))
     }
 
+    /// An object that has only these checks, each with its agent and the time of its vote.
+    pub(super) fn imagine(scenario: &S, mut all: Vec<(&str, &Check, i64)>) -> Self {
+        // The most serious check of an agent comes last.
+        all.sort_by_cached_key(|(agent_id, check, at_ms)| {
+            (*agent_id, seriousness::<S>(check), *at_ms)
+        });
+        let mut imagined = Self::default();
+        for (agent_id, check, at_ms) in all {
+            let vote = Opinion::new("", agent_id, check.vote, at_ms).with_weight(check.weight);
+            imagined.put_vote(imagined.position_of(agent_id), &vote, true, &check.report);
+            if scenario.reads_reports() {
+                let checks = imagined.checks.get_or_insert_default();
+                let mut agent = checks.take(agent_id).unwrap_or_default();
+                agent.insert(check.clone());
+                checks.put(agent_id, agent);
+            }
+        }
+        imagined
+    }
+
     /// The checks of all agents whose vote counts, as they are awaited. A plain vote is a check without a name.
-    pub(super) fn counted_checks(&self) -> Vec<(&str, Check)> {
+    pub(super) fn counted_checks(&self, scenario: &S) -> Vec<(&str, Check)> {
         let mut all = Vec::new();
         for vote in self.votes.iter().filter(|vote| vote.counted) {
             let agent_id = vote.agent_id();
             match self.checks.as_ref().and_then(|all| all.of(vote.agent)) {
                 None => {
-                    let report = report_for::<S>(&vote.report);
+                    let report = report_for(scenario, &vote.report);
                     all.push((
                         agent_id,
                         Check {
@@ -182,7 +188,7 @@ impl<S: Scenario> Object<S> {
                     for check in agent.checks() {
                         let mut awaited = check.outline();
                         if !check.overrules_report() {
-                            awaited.report = report_for::<S>(&[&check.report]);
+                            awaited.report = report_for(scenario, &[&check.report]);
                         }
                         all.push((agent_id, awaited));
                     }

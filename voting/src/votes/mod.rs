@@ -16,12 +16,14 @@ pub mod first_report;
 mod opinion;
 pub(crate) mod pace;
 pub(crate) mod packed;
+pub(crate) mod past;
 pub(crate) mod row_part;
 pub(crate) mod validity;
 mod value;
 
 pub use opinion::{AnyTally, Decision, Measurement, Opinion, Tally};
 pub(crate) use pace::Pace;
+pub use past::MAX_LATENESS_MS;
 pub(crate) use validity::{Lifetimes, Validity};
 pub(crate) use value::StoredValue;
 

@@ -116,10 +116,11 @@ impl Record<'_> {
         }
     }
 
-    /// A field that the Rust value lacks becomes null, if its type allows that.
+    /// A field that the Rust value lacks becomes null if its type allows that, and otherwise gets its default.
     fn end(mut self) -> Result<(), Error> {
         while let Some(field) = self.fields.get(self.next) {
             self.field(&field.name, &())
+                .or_else(|error| self.field(&field.name, field.default.as_ref().ok_or(error)?))
                 .map_err(|_| wrong(format_args!("the field {:?} is missing", field.name)))?;
         }
         Ok(())

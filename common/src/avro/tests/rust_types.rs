@@ -55,6 +55,13 @@ fn lists_and_maps_are_blocks() {
 }
 
 #[test]
+fn a_missing_field_that_cannot_be_null_gets_its_default() {
+    let fields = json!([{"name": "x", "type": "int", "default": 3}, {"name": "y", "type": "int"}]);
+    let schema = record_of(json!({"type": "record", "name": "Point", "fields": fields}));
+    assert_eq!(encoded(&schema, json!({"y": 2})), Ok(vec![6, 4]));
+}
+
+#[test]
 fn fields_may_come_in_any_order_and_optional_ones_may_be_missing() {
     let schema = record_of(point());
     assert_eq!(encoded(&schema, json!({"y": 2, "x": 1})), Ok(vec![2, 0, 4]));

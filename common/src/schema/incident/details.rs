@@ -1,68 +1,64 @@
-//! What the agents found during an incident, and what operators did. This code is pure.
+//! The record of an incident: what the agents found, how the verdict changed, and what operators did. This code is pure.
 //!
 //! Stored rows contain these types: a new field or a new order of variants needs a new section.
 
-use itertools::Itertools as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{MAX_LISTED, shortened};
-use crate::{
-    avro::put,
-    schema::{Fields, urls::hide_queries},
-};
+use super::{findings::AgentFinding, shortened};
+use crate::{avro::put, schema::Fields};
 
-/// Maximum number of different findings that an incident keeps of one agent.
-const MAX_FINDINGS_PER_AGENT: usize = 3;
+/// Maximum number of changes of the verdict that an incident keeps.
+const MAX_CHANGES: usize = 20;
+/// Maximum length of the reason of a change, in bytes.
+const MAX_WHY_BYTES: usize = 500;
 /// Maximum number of actions that an incident keeps.
 const MAX_ACTIONS: usize = 50;
 
 /// The evidence of an incident, and the actions of operators.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct IncidentDetails {
-    /// The kind of trouble that most agents gave. `None` if no finding has a kind, or if several kinds are equally frequent.
+    /// The kind of the worst finding if `is_about_findings`. Otherwise, the kind that most agents gave, or `None` on a tie.
     pub cause: Option<String>,
-    /// What the first 20 agents found, grouped by agent: the first three different findings of each.
+    /// What the agents reported: the worst first if `is_about_findings`, and otherwise grouped by agent.
     pub findings: Vec<AgentFinding>,
-    /// The fields of the last state that had an alarm.
+    /// The fields as they last were during the alarm.
     pub fields: Option<Fields>,
     /// How many actions operators have taken.
     pub action_count: i64,
     /// The last 50 actions, the oldest first.
     pub actions: Vec<IncidentAction>,
+    /// Do the agents report what they have seen once, instead of a status that they renew?
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_about_findings: bool,
+    /// How many milder or older findings have given way to those in `findings`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub findings_left_out: i64,
+    /// Grows with each new kind of finding, if `is_about_findings`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub kind_count: i64,
+    /// How many verdicts the object has had during the incident.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub change_count: i64,
+    /// The last 20 of them, the oldest first.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub changes: Vec<VerdictChange>,
 }
 
-/// What one agent has reported during an incident.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct AgentFinding {
-    /// Id of the agent.
-    pub agent_id: String,
-    /// The verdict that it voted for; `None` if it votes with numbers.
-    pub verdict: Option<String>,
-    /// The kind of trouble in the agent's words, such as `certificate has expired`.
-    pub kind: Option<String>,
-    /// The highest measurement that it reported with this verdict and kind.
-    pub rate: Option<f64>,
-    /// When the agent observed it, in ms since 1970. A repeated finding keeps its time.
-    pub at_ms: i64,
+/// The checksum of an export covers its lines as they are written again, so later fields are left out while they have no value.
+pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
-/// A rate is never NaN.
-impl Eq for AgentFinding {}
-
-/// An [`AgentFinding`] as a report has it. Most reports repeat a known finding, so nothing is copied yet.
-#[derive(Debug, Clone, Copy)]
-pub struct ReportedFinding<'r> {
-    /// Id of the agent.
-    pub agent_id: &'r str,
-    /// `None` if the vote is a number.
-    pub verdict: Option<&'r str>,
-    /// The kind of trouble.
-    pub kind: Option<&'r str>,
-    /// The measurement.
-    pub rate: Option<f64>,
-    /// When the agent observed it, in ms since 1970.
+/// A verdict that an object got during an incident.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct VerdictChange {
+    /// The new verdict.
+    pub verdict: String,
+    /// When the object got it, in ms since 1970.
     pub at_ms: i64,
+    /// The reason in words.
+    pub why: Option<String>,
 }
 
 /// Something that an operator did to the object of an incident.
@@ -147,64 +143,18 @@ impl IncidentAction {
 }
 
 impl IncidentDetails {
-    /// Adds a finding if there is room for it. A known one only gets the higher measurement.
+    /// Adds a verdict, and forgets the oldest one if there are too many.
     #[doc(hidden)]
-    pub fn add_finding(&mut self, reported: ReportedFinding<'_>) {
-        let agent_id = shortened(reported.agent_id);
-        let kind = reported.kind.map(hide_queries);
-        let kind = kind.as_deref().map(shortened);
-        let rate = reported.rate.filter(|rate| rate.is_finite());
-        let known = self.findings.iter_mut().find(|known| {
-            known.agent_id == agent_id
-                && known.kind.as_deref() == kind
-                && known.verdict.as_deref() == reported.verdict
+    pub fn add_change(&mut self, verdict: &str, at_ms: i64, why: Option<&str>) {
+        if self.changes.len() >= MAX_CHANGES {
+            self.changes.remove(0);
+        }
+        self.change_count += 1;
+        self.changes.push(VerdictChange {
+            verdict: verdict.to_owned(),
+            at_ms,
+            why: why.map(|why| why[..why.floor_char_boundary(MAX_WHY_BYTES)].to_owned()),
         });
-        if let Some(known) = known {
-            if rate > known.rate {
-                known.rate = rate;
-            }
-        } else if self.has_room_for(agent_id) {
-            let last_own = self
-                .findings
-                .iter()
-                .rposition(|known| known.agent_id == agent_id);
-            let position = last_own.map_or(self.findings.len(), |last| last + 1);
-            let finding = AgentFinding {
-                agent_id: agent_id.to_owned(),
-                verdict: reported.verdict.map(str::to_owned),
-                kind: kind.map(str::to_owned),
-                rate,
-                at_ms: reported.at_ms,
-            };
-            self.findings.insert(position, finding);
-            self.cause = self.most_frequent_kind().map(str::to_owned);
-        }
-    }
-
-    fn has_room_for(&self, agent_id: &str) -> bool {
-        let agents = || self.findings.iter().map(|finding| &finding.agent_id);
-        match agents().filter(|known| *known == agent_id).count() {
-            0 => agents().dedup().count() < MAX_LISTED,
-            own => own < MAX_FINDINGS_PER_AGENT,
-        }
-    }
-
-    /// How many agents have given this kind of trouble.
-    fn agents_with(&self, kind: &str) -> usize {
-        let findings = self.findings.iter();
-        let matching = findings.filter(|finding| finding.kind.as_deref() == Some(kind));
-        matching.map(|finding| &finding.agent_id).dedup().count()
-    }
-
-    fn most_frequent_kind(&self) -> Option<&str> {
-        let kinds = || self.findings.iter().filter_map(|one| one.kind.as_deref());
-        if let Ok(only) = kinds().all_equal_value() {
-            return Some(only);
-        }
-        let leading = kinds()
-            .unique()
-            .max_set_by_key(|kind| self.agents_with(kind));
-        leading.into_iter().exactly_one().ok()
     }
 
     /// Adds an action, and forgets the oldest one if there are too many.
@@ -226,6 +176,7 @@ impl IncidentDetails {
         size_of::<Self>()
             + self.findings.len() * (size_of::<AgentFinding>() + TEXT_BYTES)
             + self.actions.len() * (size_of::<IncidentAction>() + TEXT_BYTES)
+            + self.changes.len() * (size_of::<VerdictChange>() + TEXT_BYTES)
             + self.fields.as_ref().map_or(0, Fields::bytes)
     }
 }
@@ -235,74 +186,13 @@ fn short_copy(text: Option<&str>) -> Option<String> {
 }
 
 put::enums!(ActionKind);
-put::record!(AgentFinding: agent_id, verdict, kind, rate, at_ms);
+put::record!(VerdictChange: verdict, at_ms, why);
 put::record!(IncidentAction: action, at_ms, operator, note, target, expires_at_ms, is_undo);
-put::record!(IncidentDetails: cause, findings, fields, action_count, actions);
+put::record!(IncidentDetails: cause, findings, fields, action_count, actions, is_about_findings, findings_left_out, kind_count, change_count, changes);
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// Each report is an agent, a kind and a rate. Its time is its position.
-    fn details_of(reports: &[(&str, Option<&str>, f64)]) -> IncidentDetails {
-        let mut details = IncidentDetails::default();
-        for ((agent_id, kind, rate), at_ms) in reports.iter().copied().zip(0..) {
-            details.add_finding(ReportedFinding {
-                agent_id,
-                verdict: Some("DOWN"),
-                kind,
-                rate: Some(rate),
-                at_ms,
-            });
-        }
-        details
-    }
-
-    #[test]
-    fn the_cause_is_the_kind_that_most_agents_gave() {
-        let expired = Some("certificate has expired");
-        let dns = Some("no such host");
-        for (reports, cause) in [
-            (&[("a", None, 1.0)][..], None),
-            (&[("a", None, 1.0), ("b", None, 1.0), ("c", dns, 1.0)], dns),
-            (&[("a", dns, 900.0), ("b", expired, 1.0)], None),
-            (
-                &[("a", dns, 900.0), ("b", expired, 1.0), ("c", expired, 1.0)],
-                expired,
-            ),
-            (
-                &[("a", dns, 1.0), ("a", dns, 2.0), ("b", expired, 1.0)],
-                None,
-            ),
-        ] {
-            assert_eq!(details_of(reports).cause.as_deref(), cause, "{reports:?}");
-        }
-    }
-
-    #[test]
-    fn a_repeated_finding_keeps_its_time_and_its_highest_rate() {
-        let reports = [2.0, 7.5, f64::INFINITY, 3.0].map(|rate| ("a", Some("flood"), rate));
-        let findings = details_of(&reports).findings;
-        let kept = findings.iter().map(|one| (one.rate, one.at_ms));
-        assert_eq!(kept.collect_vec(), [(Some(7.5), 0)]);
-    }
-
-    #[test]
-    fn a_talkative_agent_leaves_room_for_the_others() {
-        let names = (0..100).map(|number| number.to_string()).collect_vec();
-        let reports = names.iter().cartesian_product(&names);
-        let reports = reports.map(|(kind, agent)| (&**agent, Some(&**kind), 1.0));
-        let findings = details_of(&reports.collect_vec()).findings;
-        let counts = findings.iter().counts_by(|one| &one.agent_id);
-        assert_eq!(counts.into_values().collect_vec(), [3; 20]);
-    }
-
-    #[test]
-    fn a_finding_has_neither_the_query_of_a_url_nor_a_long_text() {
-        let kind = format!("Get https://a.example/?key=secret {}", "ä".repeat(500));
-        let cause = details_of(&[("a", Some(&kind), 1.0)]).cause.unwrap();
-        assert!(!cause.contains("secret") && cause.len() <= 200, "{cause}");
-    }
 
     #[test]
     fn the_last_actions_are_kept_and_all_are_counted() {

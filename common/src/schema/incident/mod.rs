@@ -4,9 +4,11 @@
 //! no incident. `docs/reference/incidents.md` has the rules as a table.
 
 pub(super) mod details;
+pub(super) mod findings;
 pub(super) mod records;
 
-pub use details::ReportedFinding;
+#[doc(hidden)]
+pub use findings::{FindingNews, MAX_STATUSES, ReportedFinding, SeverityOf};
 
 use crate::schema::{Incident, Pause, Peak, Phase, Severity, number::split_rate};
 

@@ -163,7 +163,9 @@ proptest! {
         incident.first_report = Some(FirstReport { agent_id: "waf-1".into(), at_ms: -5 });
         incident.taken = Some(Taken { operator: Some("ann".into()), note: None, at_ms: 9 });
         let mut details = IncidentDetails { fields: Some(Fields::new().with("team", "shop")), ..Default::default() };
-        details.add_finding(ReportedFinding { agent_id: "waf-1", verdict: Some("DOWN"), kind: Some("dns"), rate: Some(0.5), at_ms: 4 });
+        details.add_finding(ReportedFinding { agent_id: "waf-1", verdict: Some("DOWN"), kind: Some("dns"), rate: Some(0.5), at_ms: 4, is_finding: true, is_repeat: false }, |_| None);
+        details.findings[0].peak_ms = Some(5);
+        details.add_change("DOWN", 6, Some("why"));
         details.add_action(IncidentAction::new(ActionKind::UnmuteAgent, Some("ann"), 8).with_terms(Some("why"), Some(9)).with_target(Some("waf-1")));
         incident.details = Some(details);
         let event = IncidentEvent { object_id: String::new(), event: Event::Began, at_ms: 0, operator: None, incident };

@@ -232,7 +232,7 @@ fn the_end_of_one_alert_closes_no_alarm_that_another_monitor_still_reports() {
         ("ab", "b", "UNDER_ATTACK", VerdictReason::AlertStillOpen),
         ("ab", "ab", "CLEAR", VerdictReason::AlertsEnded),
         ("abc", "c", "UNDER_ATTACK", VerdictReason::Rule),
-        ("abc", "bc", "CLEAR", VerdictReason::Rule),
+        ("abc", "bc", "CLEAR", VerdictReason::AlertsEnded),
     ] {
         let mut site = Site::new(1);
         site.fire(firing, 2);

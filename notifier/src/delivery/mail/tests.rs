@@ -126,6 +126,7 @@ pub(crate) fn notice(states: Vec<ObjectState>) -> Notice {
             paused_ms: None,
             taken: None,
             findings: Vec::new(),
+            summary: Default::default(),
             alert: None,
             replaced: None,
             is_acknowledgement: false,
@@ -621,7 +622,7 @@ fn a_mail_claims_no_recovery_that_no_agent_has_seen() {
         (
             VerdictReason::AlertsEnded,
             "ALERTS ENDED",
-            "No monitor reports a problem with web-1 any more",
+            "Monitors have ended their alerts about web-1",
         ),
         (VerdictReason::Rule, "CLEAR", "web-1 is CLEAR."),
     ] {
@@ -636,5 +637,46 @@ fn a_mail_claims_no_recovery_that_no_agent_has_seen() {
             text.contains(&format!("{subject} web-1")) && text.contains(first_line),
             "{text}"
         );
+    }
+}
+
+#[test]
+fn a_mail_about_findings_begins_with_the_worst_and_speaks_of_no_votes() {
+    use common::schema::{AgentFinding, VerdictReason};
+
+    let mut notice = notice(vec![ObjectState {
+        why: Some("score 170 from 3 findings, UNDER_ATTACK from 100".to_owned()),
+        reason: Some(VerdictReason::Held),
+        ..state()
+    }]);
+    let item = &mut notice.items[0];
+    item.findings = Vec::from(
+        [("Ransomware", 1_000), ("Adware", 2_000)].map(|(kind, at_ms)| AgentFinding {
+            agent_id: "edr".to_owned(),
+            verdict: None,
+            kind: Some(kind.to_owned()),
+            rate: None,
+            at_ms,
+            first_rate: None,
+            peak_ms: None,
+            kind_number: Some(at_ms / 1_000),
+        }),
+    );
+    item.summary.is_about_findings = true;
+    item.summary.known_kinds = Some(1);
+    item.summary.left_out = 7;
+    let text = written(&notice).replace("=\r\n", "").replace("=\n", "");
+    for wanted in [
+        "has a new finding from edr: Adware",
+        "NEW, edr: Adware",
+        "new: Adware",
+        "Found:       edr: Ransomware",
+        "and 7 more",
+        "Reason:      score 170",
+    ] {
+        assert!(text.contains(wanted), "{wanted}: {text}");
+    }
+    for unwanted in ["vote", "WEIGHT", "say so", "PUT"] {
+        assert!(!text.contains(unwanted), "{unwanted}: {text}");
     }
 }

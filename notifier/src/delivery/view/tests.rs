@@ -153,7 +153,11 @@ fn the_manual_lists_all_variables() {
             kind: Some("timeout".to_owned()),
             rate: None,
             at_ms: 0,
+            first_rate: None,
+            peak_ms: None,
+            kind_number: Some(1),
         }];
+        notice.items[0].summary.known_kinds = Some(0);
         notice.related = vec![RelatedIncident {
             application_id: "other".to_owned(),
             object_id: "shop.example.com".to_owned(),

@@ -27,13 +27,17 @@ fn agreed() -> ObjectState {
         "certificate has expired",
     ];
     for (vote, kind) in state.votes.iter().zip(kinds) {
-        details.add_finding(ReportedFinding {
-            agent_id: &vote.agent_id,
-            verdict: Some(&vote.verdict),
-            kind: Some(kind),
-            rate: None,
-            at_ms: vote.observed_at_ms,
-        });
+        details.add_finding(
+            ReportedFinding {
+                agent_id: &vote.agent_id,
+                verdict: Some(&vote.verdict),
+                kind: Some(kind),
+                rate: None,
+                at_ms: vote.observed_at_ms,
+                ..ReportedFinding::default()
+            },
+            |_| None,
+        );
     }
     state.incident = Some(Incident {
         details: Some(details),

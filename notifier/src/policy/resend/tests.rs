@@ -25,6 +25,7 @@ fn cover(object_id: &str, verdict: &str) -> NoticeEntry {
         is_open: verdict != "CLEAR",
         started_ms: Some(0),
         story: Some((incident(0).id, String::new())),
+        kind_count: 0,
     }
 }
 

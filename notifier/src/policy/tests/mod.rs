@@ -12,6 +12,7 @@ mod agents;
 mod attention;
 mod catch_up;
 mod fields;
+mod findings;
 mod flapping;
 mod histories;
 mod incidents;

@@ -4,16 +4,20 @@ use std::{collections::BTreeMap, ops::Range, path::Path, time::Duration};
 
 use engine::{
     scenario::majority::KOfN,
-    schema::{Fields, Severity, UNDETERMINED, with_unit},
+    schema::{Fields, Severity, UNDETERMINED},
 };
 use serde::Deserialize;
 use toml::Spanned;
 
 use crate::{
     addresses::{self, AddressRules},
+    findings::FindingRules,
     shape::{Level, Objects, Role, Shape},
     thresholds::{Aggregate, Step, Thresholds},
 };
+
+mod describe;
+mod findings;
 
 /// The scenarios that need no file, by name.
 const SHIPPED: [(&str, &str); 4] = [
@@ -48,7 +52,8 @@ struct Written {
     widest_ipv6: Option<Spanned<u8>>,
     rule: Option<Spanned<Rule>>,
     freshness: Option<Spanned<String>>,
-    quorum: Option<u32>,
+    quorum: Option<Spanned<u32>>,
+    finding: Option<Spanned<String>>,
     without_votes: Option<Spanned<WithoutVotes>>,
     forget_after: Option<Spanned<String>>,
     verdicts: Spanned<Vec<WrittenVerdict>>,
@@ -70,9 +75,10 @@ struct WrittenVerdict {
     votes: Option<Spanned<u32>>,
     from: Option<Spanned<f64>>,
     hold: Option<Spanned<bool>>,
+    when: Option<Spanned<Vec<Spanned<findings::WrittenCondition>>>>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum WrittenSeverity {
     Normal,
@@ -128,6 +134,8 @@ pub struct File {
     /// Does the file set the freshness, even to its default?
     pub(crate) has_freshness: bool,
     pub(crate) thresholds: Option<Thresholds>,
+    /// `None` unless the file counts findings.
+    pub(crate) findings: Option<FindingRules>,
     /// `None` unless the objects are addresses.
     pub(crate) addresses: Option<AddressRules>,
     pub(crate) is_normal_without_votes: bool,
@@ -172,13 +180,14 @@ impl File {
                 let votes = written.votes(&mut mistakes);
                 let has_freshness = written.freshness.is_some();
                 let thresholds = written.thresholds(&mut mistakes);
+                let findings = written.findings(&mut mistakes);
                 let addresses = written.addresses(&mut mistakes);
                 let is_normal_without_votes = written.is_normal_without_votes(&mut mistakes);
                 let forget_after = written.forget_after(&mut mistakes);
                 let held = written.held(&mut mistakes);
                 if mistakes.0.is_empty() {
-                    let state_fields = written.state_fields();
-                    let warnings = written.warnings();
+                    let state_fields = written.state_fields(findings.as_ref());
+                    let warnings = written.warnings(findings.as_ref());
                     let shape = written.shape(thresholds.as_ref(), addresses.as_ref());
                     return Ok(Self {
                         text: text.to_owned(),
@@ -187,6 +196,7 @@ impl File {
                         votes,
                         has_freshness,
                         thresholds,
+                        findings,
                         addresses,
                         is_normal_without_votes,
                         forget_after,
@@ -229,81 +239,6 @@ impl File {
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
-
-    /// Says in a few lines what the file means.
-    #[must_use]
-    pub fn describe(&self) -> String {
-        let (shape, votes) = (&self.shape, &self.votes);
-        let mut lines = vec![format!(
-            "{}: a report has {}",
-            shape.name,
-            shape.field_names.join(", ")
-        )];
-        for (place, name) in shape.verdict_names.iter().enumerate() {
-            let needs = votes.votes_for.iter().find(|(verdict, _)| verdict == name);
-            let when = match (&self.thresholds, needs) {
-                (Some(thresholds), _) => {
-                    let rule = thresholds.aggregate.name();
-                    let from = with_unit(thresholds.from[place.max(1) - 1], &shape.unit);
-                    format!(
-                        "a {rule} {} {from}",
-                        if place == 0 { "below" } else { "from" }
-                    )
-                }
-                (None, Some((_, needs))) => format!("{needs} or more votes"),
-                (None, None) if votes.votes_for.is_empty() => "the most votes".to_owned(),
-                (None, None) => "the most of the remaining votes".to_owned(),
-            };
-            let note = if shape.routines[place] {
-                ", and is routine"
-            } else if self.held.contains(&shape.levels[place]) {
-                ", and is held until an operator releases it"
-            } else {
-                ""
-            };
-            lines.push(format!("  {name} needs {when}{note}"));
-        }
-        if let Some(cap) = self.thresholds.as_ref().and_then(Thresholds::cap) {
-            lines.push(format!(
-                "one agent counts for at most {}",
-                with_unit(cap, &shape.unit)
-            ));
-        }
-        if let Some(step) = shape.step.filter(|step| step.rounds) {
-            lines.push(format!(
-                "measurements are rounded down to steps of {}",
-                with_unit(step.size, &shape.unit)
-            ));
-        }
-        let is_capless = |rules: &Thresholds| rules.cap().is_some_and(|cap| cap >= rules.from[0]);
-        if self.thresholds.as_ref().is_some_and(is_capless) {
-            lines
-                .push("warning: cap reaches a threshold, so one agent can decide alone".to_owned());
-        }
-        if let Some(rules) = &self.addresses {
-            let (ipv4, ipv6, prefix) = (rules.widest_ipv4, rules.widest_ipv6, rules.ipv6_prefix);
-            lines.push(format!("the widest networks are /{ipv4} and /{ipv6}, and an IPv6 address stands for its /{prefix}"));
-            let never = rules.never();
-            lines.extend((!never.is_empty()).then(|| format!("never: {}", never.join(", "))));
-        }
-        let freshness = humantime::format_duration(votes.freshness);
-        lines.push(format!(
-            "a vote counts for {freshness}, and the quorum is {}",
-            votes.quorum
-        ));
-        if self.is_normal_without_votes {
-            lines.push("an object without votes is normal, unless its alarm is open".to_owned());
-        }
-        if let Some(time) = self.forget_after.map(humantime::format_duration) {
-            lines.push(format!("an idle object is forgotten after {time}"));
-        }
-        if !self.state_fields.is_empty() {
-            let names = self.state_fields.join(", ");
-            lines.push(format!("a state has these fields: {names}"));
-        }
-        lines.extend_from_slice(&self.warnings);
-        lines.join("\n")
-    }
 }
 
 /// Does the name begin with a letter, and have only such letters, digits and `separator`?
@@ -319,7 +254,7 @@ fn for_ever(name: &Spanned<String>) -> &'static str {
 
 impl Written {
     /// What is valid, but probably not meant. The defaults cannot mend it, because they would change the meaning of existing files.
-    fn warnings(&self) -> Vec<String> {
+    fn warnings(&self, findings: Option<&FindingRules>) -> Vec<String> {
         let routine = self
             .routine_verdict()
             .filter(|_| self.quorum.is_none() && self.without_votes.is_none());
@@ -329,7 +264,7 @@ impl Written {
                 verdict.name.get_ref()
             )
         });
-        let left_out = self.plain_fields().get(Fields::MAX).map(|first| {
+        let left_out = self.plain_fields(findings).get(Fields::MAX).map(|first| {
             format!(
                 "warning: a state has at most {} fields, so {} and those after it are left out: list the important ones first",
                 Fields::MAX,
@@ -340,16 +275,19 @@ impl Written {
     }
 
     /// The fields in the order of the file, without `measurement` and `kind`. A state has those two as its evidence.
-    fn plain_fields(&self) -> Vec<&Spanned<String>> {
+    /// The fields that are counted are left out too, because each finding has another value.
+    fn plain_fields(&self, findings: Option<&FindingRules>) -> Vec<&Spanned<String>> {
         let evidence = [self.measurement.as_ref(), self.kind.as_ref()];
         let mut names = Vec::from_iter(self.fields.keys());
         names.retain(|name| !evidence.contains(&Some(name)));
+        names
+            .retain(|name| findings.is_none_or(|rules| !rules.uses(self.place_of(name.get_ref()))));
         names.sort_by_key(|name| name.span().start);
         names
     }
 
-    fn state_fields(&self) -> Vec<&'static str> {
-        let names = self.plain_fields().into_iter().take(Fields::MAX);
+    fn state_fields(&self, findings: Option<&FindingRules>) -> Vec<&'static str> {
+        let names = self.plain_fields(findings).into_iter().take(Fields::MAX);
         names.map(for_ever).collect()
     }
 
@@ -483,7 +421,9 @@ impl Written {
 
     fn votes(&self, mistakes: &mut Mistakes) -> KOfN {
         let mut votes = KOfN::default();
-        votes.rules.quorum = self.quorum.unwrap_or(votes.quorum);
+        let quorum = self.quorum.as_ref().map(|quorum| *quorum.get_ref());
+        let of_findings = self.finding.as_ref().map(|_| 0);
+        votes.rules.quorum = quorum.or(of_findings).unwrap_or(votes.quorum);
         if let Some(text) = &self.freshness {
             let freshness =
                 common::process::time::parse_duration(text.get_ref()).unwrap_or_default();
@@ -521,7 +461,7 @@ impl Written {
             return false;
         };
         mistakes.unless(
-            self.quorum != Some(0),
+            self.quorum.as_ref().map(Spanned::get_ref) != Some(&0),
             without_votes.span(),
             "without_votes: with quorum = 0, an object without votes is always normal, also during an alarm: leave one of the two out",
         );

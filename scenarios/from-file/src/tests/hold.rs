@@ -40,7 +40,9 @@ fn neither_time_nor_votes_nor_mutes_end_the_alarm() {
         let state = host.state();
         assert_eq!(
             state.why.as_deref(),
-            Some("COMPROMISED is held until an operator releases it")
+            Some(
+                "COMPROMISED is held until an operator releases it; raised by findings of 2 sensors, COMPROMISED from 2"
+            )
         );
         assert!(state.is_held());
         assert_eq!(state.incident.unwrap().phase, Phase::Alarm, "{case}");
@@ -87,7 +89,8 @@ fn a_release_ends_the_incident_at_once_and_names_the_operator() {
         host.wait(HOUR_MS - 1);
         let state = host.state();
         assert_eq!((&*state.verdict, state.incident), ("CLEAN", None));
-        host.wait(2 * MINUTE_MS);
+        // Findings from before the release can arrive for a day.
+        host.wait(23 * HOUR_MS + 2 * MINUTE_MS);
         assert_eq!(host.0.state(HOST), None, "forgotten");
     }
 }

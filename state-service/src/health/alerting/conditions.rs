@@ -259,7 +259,7 @@ impl Condition<'_> {
                 shown: Shown::Since { at_ms: missed.first_ms },
                 // The objects come last, because messages cut a long text.
                 detail: format!(
-                    "other reports about the same objects have overtaken these, so let all agents use one topic and one partitioner. \
+                    "reports have arrived after their time, or other reports have overtaken them on another topic or partition. \
                      They may have been enough for an alarm, so check {}",
                     missed_objects(missed)
                 ),

@@ -1,7 +1,7 @@
 //! Selects the reports that a scenario takes from the past of a source topic, when it first reads that topic.
 //!
 //! Only a report that would still count is copied. Older ones would look like reports that came too late, and one that its
-//! agent has replaced would repeat an incident that is over.
+//! agent has replaced would repeat an incident that is over. But findings count by their own times, so all of them are copied.
 //!
 //! The selection depends only on the [`FirstStart`], which the position stores. So a restart does not change it.
 
@@ -58,7 +58,7 @@ impl FirstStart {
 pub(crate) struct History {
     start: FirstStart,
     freshness_ms: i64,
-    /// The latest report of each vote, by a hash of its object, its agent and its check.
+    /// The latest report of each vote, by a hash of its object, its agent, its check and its finding.
     latest: HashMap<u64, LatestReport>,
     hasher: RandomState,
 }
@@ -98,6 +98,9 @@ impl History {
 
     /// Call this for each report of the history, before the first call of [`Self::still_counts`].
     pub(super) fn add(&mut self, place: Place, report: &AdmittedReport) {
+        if report.is_kept_finding {
+            return;
+        }
         let vote = self.vote_of(report);
         let is_latest = match self.latest.get(&vote) {
             Some(latest) => report.observed_at_ms >= latest.observed_at_ms,
@@ -118,17 +121,23 @@ impl History {
         let has_later = latest.is_some_and(|latest| {
             latest.observed_at_ms > report.observed_at_ms && latest.place != place
         });
-        // Events add up, instead of replacing each other.
-        let is_replaced = has_later && report.check.events_needed.is_none();
+        // Events and findings add up, instead of replacing each other.
+        let is_replaced =
+            has_later && report.check.events_needed.is_none() && !report.is_kept_finding;
         let usual_expiry_ms = report.observed_at_ms.saturating_add(self.freshness_ms);
         let expiry_ms = report.check.valid_until_ms.unwrap_or(usual_expiry_ms);
         let margin_ms = MAX_COPY_DELAY_MS.min(self.freshness_ms / 4);
-        !is_replaced && expiry_ms > self.start.at_ms + margin_ms
+        let arrival_ms = self.start.at_ms + margin_ms;
+        !is_replaced && expiry_ms > arrival_ms || report.counts_by_own_time(arrival_ms)
     }
 
     fn vote_of(&self, report: &AdmittedReport) -> u64 {
-        self.hasher
-            .hash_one((&report.object, &report.agent, &report.check.check_id))
+        self.hasher.hash_one((
+            &report.object,
+            &report.agent,
+            &report.check.check_id,
+            &report.finding,
+        ))
     }
 }
 
@@ -141,6 +150,8 @@ fn only_the_latest_report_of_each_vote_counts_while_it_is_fresh() {
         object: "bank".to_owned(),
         other_spelling: None,
         check: check.clone(),
+        finding: None,
+        is_kept_finding: false,
         agent: agent.to_owned(),
         observed_at_ms: NOW - age_s * 1_000,
         value: Vec::new(),
@@ -151,7 +162,17 @@ fn only_the_latest_report_of_each_vote_counts_while_it_is_fresh() {
     lasting.valid_until_ms = Some(NOW + 60_000);
     let mut event = CheckFields::default();
     event.events_needed = Some(3);
+    let finding = |name: &str, age_s: i64, is_problem: bool| AdmittedReport {
+        finding: Some(name.to_owned()),
+        is_kept_finding: is_problem,
+        ..report("e", age_s, &plain)
+    };
     let cases = [
+        (finding("shell", 4_000, true), true),
+        (finding("shell", 90_000, true), false),
+        (finding("scan", 30, true), true),
+        (finding("scan", 20, false), true),
+        (finding("flood", 10, true), true),
         (report("a", 20, &plain), true),
         (report("a", 30, &plain), false),
         (report("a", 40, &named), true),

@@ -64,16 +64,23 @@ impl Timeline {
         }
         lines.push(format!("- Incident: {}\n", incident.id));
         lines.push("| time (UTC) | what happened |\n|---|---|".to_owned());
+        let is_about_findings = incident
+            .details
+            .as_ref()
+            .is_some_and(|all| all.is_about_findings);
         for step in &self.steps {
             // In a table, a bar ends the cell even within code.
-            let what = describe(&step.what, step.at_ms, unit).replace('|', "\\|");
+            let what = describe_finding(&step.what, unit)
+                .filter(|_| is_about_findings)
+                .unwrap_or_else(|| describe(&step.what, step.at_ms, unit))
+                .replace('|', "\\|");
             lines.push(format!("| {} | {what} |", time(step.at_ms)));
         }
         lines.join("\n") + "\n"
     }
 }
 
-/// The cause and the fields of an incident, as items of a list.
+/// The cause and the fields of an incident, and what it has left out, as items of a list.
 fn facts(details: &IncidentDetails) -> Vec<String> {
     let mut lines = Vec::from_iter(
         details
@@ -83,6 +90,20 @@ fn facts(details: &IncidentDetails) -> Vec<String> {
     );
     for (name, value) in details.fields.iter().flat_map(Fields::iter) {
         lines.push(format!("- {}: {}", code(name), code(&value.to_string())));
+    }
+    if details.findings_left_out > 0 {
+        lines.push(format!(
+            "- Milder or older findings that are not listed: {}",
+            details.findings_left_out
+        ));
+    }
+    let earlier = details
+        .change_count
+        .saturating_sub_unsigned(details.changes.len() as u64);
+    if earlier > 0 {
+        lines.push(format!(
+            "- Earlier changes of the verdict that are not listed: {earlier}"
+        ));
     }
     let forgotten = details
         .action_count
@@ -95,10 +116,34 @@ fn facts(details: &IncidentDetails) -> Vec<String> {
     lines
 }
 
+/// The verdict of a finding is left out, because mostly it is not the sensor's own word.
+fn describe_finding(what: &TimelineEvent, unit: &str) -> Option<String> {
+    let TimelineEvent::Finding {
+        agent_id,
+        kind: Some(kind),
+        rate,
+        ..
+    } = what
+    else {
+        return None;
+    };
+    let amount = rate.map(|rate| format!(" ({})", measured(None, Some(rate), unit)));
+    Some(format!(
+        "{} found {}{}",
+        code(agent_id),
+        code(kind),
+        amount.unwrap_or_default()
+    ))
+}
+
 fn describe(what: &TimelineEvent, at_ms: i64, unit: &str) -> String {
     match what {
         TimelineEvent::FirstReport { agent_id } => format!("{} saw it first", code(agent_id)),
         TimelineEvent::Began => "the alarm began".to_owned(),
+        TimelineEvent::Verdict { verdict, why } => with_note(
+            format!("it became {}", verdict.replace('_', " ")),
+            why.as_deref(),
+        ),
         TimelineEvent::Finding {
             agent_id,
             verdict,

@@ -250,13 +250,17 @@ fn a_timeline_says_what_each_agent_found_and_who_acted() {
         ("wazuh", "rootkit", 0),
         ("ids", "rootkit", 5),
     ] {
-        details.add_finding(ReportedFinding {
-            agent_id,
-            verdict: Some("COMPROMISED"),
-            kind: Some(kind),
-            rate: None,
-            at_ms: T0 + at_s * 1_000,
-        });
+        details.add_finding(
+            ReportedFinding {
+                agent_id,
+                verdict: Some("COMPROMISED"),
+                kind: Some(kind),
+                rate: None,
+                at_ms: T0 + at_s * 1_000,
+                ..ReportedFinding::default()
+            },
+            |_| None,
+        );
     }
     let action =
         |kind, operator, at_s: i64| IncidentAction::new(kind, Some(operator), T0 + at_s * 1_000);

@@ -1,7 +1,8 @@
 //! The timeline of one incident: all that happened, in the order of time. This code is pure.
 
 use common::schema::{
-    ActionKind, Event, Incident, IncidentAction, IncidentEvent, IncidentMessage, Peak, Phase,
+    ActionKind, AgentFinding, Event, Incident, IncidentAction, IncidentEvent, IncidentMessage,
+    Peak, Phase, VerdictChange,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -34,6 +35,11 @@ pub(super) enum TimelineEvent {
         agent_id: String,
     },
     Began,
+    /// The object has got this verdict.
+    Verdict {
+        verdict: String,
+        why: Option<String>,
+    },
     /// What one agent has found.
     Finding {
         agent_id: String,
@@ -226,10 +232,26 @@ fn action_step(done: &IncidentAction) -> (i64, TimelineEvent) {
     (at_ms, what)
 }
 
-/// The peak of an incident, unless it is only the text of one of its findings.
+/// The peak of an incident, unless it only repeats one of its findings.
 pub(super) fn measured_peak(incident: &Incident) -> Option<&Peak> {
     let peak = incident.peak.as_ref();
-    peak.filter(|peak| peak.rate.is_some() || incident.details.is_none())
+    let details = incident.details.as_ref();
+    peak.filter(|peak| details.is_none_or(|all| peak.rate.is_some() && !all.is_about_findings))
+}
+
+/// The first report of a finding, and the one with its highest measurement if that came later.
+fn finding_steps(finding: &AgentFinding) -> impl Iterator<Item = (i64, TimelineEvent)> {
+    let first = finding.peak_ms.map(|_| (finding.at_ms, finding.first_rate));
+    let both = first.into_iter().chain([(finding.rate_ms(), finding.rate)]);
+    both.map(|(at_ms, rate)| {
+        let event = TimelineEvent::Finding {
+            agent_id: finding.agent_id.clone(),
+            verdict: finding.verdict.clone(),
+            kind: finding.kind.clone(),
+            rate,
+        };
+        (at_ms, event)
+    })
 }
 
 /// What the incident itself knows, with the times.
@@ -239,16 +261,22 @@ fn steps_in(incident: &Incident) -> Vec<(i64, TimelineEvent)> {
         let agent_id = first.agent_id.clone();
         steps.push((first.at_ms, TimelineEvent::FirstReport { agent_id }));
     }
-    for finding in incident.details.iter().flat_map(|all| &all.findings) {
-        let event = TimelineEvent::Finding {
-            agent_id: finding.agent_id.clone(),
-            verdict: finding.verdict.clone(),
-            kind: finding.kind.clone(),
-            rate: finding.rate,
-        };
-        steps.push((finding.at_ms, event));
-    }
+    let details = incident.details.iter();
+    steps.extend(
+        details
+            .clone()
+            .flat_map(|all| &all.findings)
+            .flat_map(finding_steps),
+    );
     steps.push((incident.began_ms, TimelineEvent::Began));
+    for change in details.flat_map(|all| &all.changes).cloned() {
+        let VerdictChange {
+            verdict,
+            at_ms,
+            why,
+        } = change;
+        steps.push((at_ms, TimelineEvent::Verdict { verdict, why }));
+    }
     if let Some(peak) = measured_peak(incident) {
         let event = TimelineEvent::Peak {
             kind: peak.kind.clone(),

@@ -157,7 +157,7 @@ impl<S: Scenario> RowConverter for ObjectConverter<S> {
     }
 
     fn state(&self, id: &str, row: &[u8], at_ms: i64) -> Result<Option<ObjectState>> {
-        if S::READS_REPORTS || !self.scenario.report_fields().is_empty() {
+        if self.scenario.reads_reports() || !self.scenario.report_fields().is_empty() {
             self.importer.schemas.add_to(&self.registry)?;
         }
         view::state(self.scenario, &self.codecs, id, row, at_ms).map_err(Error::msg)

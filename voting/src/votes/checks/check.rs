@@ -24,6 +24,7 @@ pub(crate) struct Check {
     /// Set if the trouble has ended and come back during the open incident.
     pub recurrence: Option<Recurrence>,
     /// The report as it was sent, with its frame.
+    #[serde(with = "serde_bytes")]
     pub report: Vec<u8>,
     /// Set if the reports are events. Rows have them in a section of their own.
     #[serde(skip)]
@@ -106,6 +107,13 @@ impl Check {
     /// Is it a finding by itself, whatever the quorum is?
     pub(crate) fn is_finding(&self) -> bool {
         self.events.is_some() || self.is_trouble && self.id.starts_with(super::FINDING)
+    }
+
+    /// Does this report end `old`, a report of the same agent? A normal report that names no finding ends all of them.
+    pub(crate) fn replaces(&self, old: &Self) -> bool {
+        let is_all_clear = !self.is_trouble && self.id.is_empty();
+        self.order() > old.order()
+            && (self.id == old.id || is_all_clear && old.id.starts_with(super::FINDING))
     }
 
     /// What the next report of this check learns its pace from; `None` if this one has no pace to teach.

@@ -349,7 +349,7 @@ impl AgentChecks {
         if new.is_trouble || !new.id.is_empty() {
             return;
         }
-        let is_ended = |old: &mut Check| old.id.starts_with(FINDING) && old.order() < new.order();
+        let is_ended = |old: &mut Check| old.id != new.id && new.replaces(old);
         if self.checks.extract_if(.., is_ended).count() > 0 {
             self.removed = self.removed.max(Some(new.order()));
         }

@@ -1,6 +1,6 @@
 //! Measures a backlog of JSON from three security sensors, of which one record in 50 is a finding.
 //!
-//! shared-state runs the files of `examples/sensors`, and Kafka Streams does the same work with Jackson. Both read the
+//! shared-state runs the files of `tests/releases/0.10/sensors`, and Kafka Streams does the same work with Jackson. Both read the
 //! same topics, and must find exactly what was generated.
 
 mod feed;
@@ -97,7 +97,7 @@ async fn create_topics(lab: &Lab, sensors: &Application) -> Result<[String; 3]> 
 /// Writes the rule file, the mappings and the inventory to the folder of `app`, in which its instances run.
 fn ours(sensors: &Application, app: &Application) -> Result<Variant> {
     // Kafka Streams does not hold alarms either.
-    let rules = include_str!("../../../../../examples/sensors/hosts.toml");
+    let rules = include_str!("../../../../releases/0.10/sensors/hosts.toml");
     let write = |file: &str, text: &str| fs::write(app.folder().join(file), text);
     write("hosts.toml", &rules.replace(", hold = true", ""))?;
     write("inventory.toml", &inventory::as_tables())?;
@@ -114,9 +114,9 @@ fn ours(sensors: &Application, app: &Application) -> Result<Variant> {
 
 fn mapping(sensor: Sensor) -> &'static str {
     match sensor {
-        Sensor::Suricata => include_str!("../../../../../examples/sensors/suricata.toml"),
-        Sensor::Falco => include_str!("../../../../../examples/sensors/falco.toml"),
-        Sensor::Wazuh => include_str!("../../../../../examples/sensors/wazuh.toml"),
+        Sensor::Suricata => include_str!("../../../../releases/0.10/sensors/suricata.toml"),
+        Sensor::Falco => include_str!("../../../../releases/0.10/sensors/falco.toml"),
+        Sensor::Wazuh => include_str!("../../../../releases/0.10/sensors/wazuh.toml"),
     }
 }
 

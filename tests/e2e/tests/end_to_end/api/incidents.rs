@@ -210,7 +210,17 @@ async fn any_instance_tells_an_incident_that_has_outlived_its_owner() -> Result<
         let mut steps: Vec<_> = steps.filter_map(|step| step["event"].as_str()).collect();
         steps.retain(|step| *step != "PEAK");
         ensure!(
-            steps == ["FIRST_REPORT", "FINDING", "BEGAN", "TAKEN", "ENDED", "OVER"],
+            steps
+                == [
+                    "FIRST_REPORT",
+                    "FINDING",
+                    "BEGAN",
+                    "VERDICT",
+                    "TAKEN",
+                    "VERDICT",
+                    "ENDED",
+                    "OVER"
+                ],
             "{story}"
         );
         let text = get(&api, &format!("/v1/incidents/{id}?format=markdown")).await?;

@@ -377,7 +377,7 @@ async fn two_of_three_prometheus_servers_must_agree() -> Result<()> {
         let ((), slowest_ms) = tokio::try_join!(cut_off, outages)?;
         ensure!(slowest_ms < 10_000, "{slowest_ms} ms");
         let subjects: Vec<String> = catcher.messages().iter().map(Message::subject).collect();
-        let expected = ["DOWN", "UP"].map(|verdict| format!("{verdict} {FAILING}"));
+        let expected = ["DOWN", "ALERTS ENDED"].map(|verdict| format!("{verdict} {FAILING}"));
         let is_right = subjects.iter().zip(expected.iter().cycle()).all(|(subject, begin)| subject.starts_with(begin));
         ensure!(is_right && subjects.len() == 2 * ROUNDS, "{subjects:#?}");
         let states = app.topics()?.states_of(CUT_OFF).await?;

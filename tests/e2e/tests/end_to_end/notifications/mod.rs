@@ -3,6 +3,7 @@
 mod applications;
 mod catching_up;
 mod expected_agents;
+mod findings;
 mod held_alarms;
 mod mail;
 mod mail_faults;

@@ -97,6 +97,17 @@ const OF_VOTES: &[Change<'_>] = &[
         Err("DOWN would be read as DEAD"),
     ),
 ];
+const FINDINGS: &str = "name = 'findings'\nfreshness = '2h'\nfinding = 'reason'\nfields = { reason = 'text', other = 'text' }
+    verdicts = [{ name = 'UP', severity = 'normal' }, { name = 'DOWN', severity = 'critical', when = [{ distinct = { reason = 2 } }] }]";
+const OF_FINDINGS: &[Change<'_>] = &[
+    ("when", "reason = 2", "reason = 3", Ok("UP DOWN")),
+    (
+        "finding",
+        "finding = 'reason'",
+        "finding = 'other'",
+        Ok("DOWN DOWN"),
+    ),
+];
 const OF_NUMBERS: &[Change<'_>] = &[
     ("from", "from = 500", "from = 700", Ok("LOW 200 400")),
     ("cap", "cap = 500", "cap = 250", Ok("LOW 200 400")),
@@ -172,6 +183,7 @@ fn the_tables_have_every_key_of_the_manual() {
         let mut tried = OF_VOTES
             .iter()
             .chain(OF_NUMBERS)
+            .chain(OF_FINDINGS)
             .flat_map(|change| change.0.split(' '));
         assert!(
             key.is_empty() || tried.any(|one| one == key.trim_matches(['[', ']'])),
@@ -186,6 +198,21 @@ async fn each_key_for_votes_is_applied_or_refused() -> Result<()> {
         let at_ms = common::now_ms() - 3_600_000;
         let report = |agent| json!({"object_id": "192.0.2.1", "agent_id": agent, "verdict": "DOWN", "observed_at_ms": at_ms});
         try_changes(app, VOTES, json!([report("a"), report("b")]), OF_VOTES).await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_key_for_findings_is_applied() -> Result<()> {
+    run_test("keys-of-findings", async |app| {
+        let finding = |reason| json!({"object_id": "web-1", "agent_id": "edr", "reason": reason});
+        try_changes(
+            app,
+            FINDINGS,
+            json!([finding("scan"), finding("shell")]),
+            OF_FINDINGS,
+        )
+        .await
     })
     .await
 }

@@ -14,7 +14,8 @@ import tools.jackson.databind.PropertyNamingStrategies;
 import tools.jackson.databind.json.JsonMapper;
 
 /**
- * Reads the JSON of three security sensors by the rules of the mappings in examples/sensors. Each class has only the
+ * Reads the JSON of three security sensors by the rules of the mappings in tests/releases/0.10/sensors.
+ * Each class has only the
  * fields that these rules need, and Jackson skips all others.
  */
 final class SensorRecords {
