@@ -321,6 +321,8 @@ async fn the_pods_read_a_source_topic_with_files_from_the_config_map() -> Result
             ("files: []", format!("files: {files:?}")),
             ("literals:", settings),
             ("NOTIFIER_TO=on-call@example.com", "NOTIFIER_ROUTES=/config/routes.toml".to_owned()),
+            // The example counts findings, so it rejects a quorum.
+            ("\n      - QUORUM=1", String::new()),
         ];
         let setup = Setup::plain(app).await?;
         let mut cluster = Cluster::new(app, setup.render(app, edits).await?).await?;
