@@ -22,6 +22,7 @@ use crate::{
     },
     recognise::{Unpacked, unpack},
     reduce::{Reduced, Reducer, requests::RequestRule},
+    skips::Skips,
     split::chunks::{CHUNK_BYTES, Chunks},
 };
 
@@ -47,10 +48,12 @@ impl HookBody<'_> {
 pub struct MappedBody {
     /// The first warning of each kind for each agent, with the index of its item.
     pub warnings: Vec<(usize, MonitorWarning)>,
-    /// The agents whose items were understood.
+    /// The agents whose items were judged.
     pub speakers: Speakers,
-    /// A server's messages alone are no sign that its requests arrive.
-    pub has_only_messages: bool,
+    /// The items that could not be judged.
+    pub skips: Skips,
+    /// Is each item one of those, or a message of the server? Such a body is no sign of life.
+    pub is_inconclusive: bool,
     /// For [`Hooks::note_stored`].
     pub digest: MessageDigest,
 }
@@ -105,7 +108,8 @@ impl Hooks {
             request,
             on_vote,
             count: 0,
-            messages: 0,
+            inconclusive: 0,
+            skips: Skips::default(),
             batch: None,
             first_voter: None,
             warnings: HashMap::new(),
@@ -130,8 +134,9 @@ struct BodyReader<'r> {
     on_vote: &'r mut dyn FnMut(Result<Vote, NoVote>),
     /// The number of items so far.
     count: usize,
-    /// The number of those that are messages of the server.
-    messages: usize,
+    /// The number of those that are no sign of life.
+    inconclusive: usize,
+    skips: Skips,
     /// Identifies the text that is being read, if requests are counted.
     batch: Option<u64>,
     /// The position of the last JSON value with a vote, and the agent of its first vote.
@@ -185,9 +190,16 @@ impl BodyReader<'_> {
         let sender = sender.ok().flatten();
         let objects = match objects_of(self.mapping, item, self.request) {
             Ok(objects) => objects,
+            // Nobody would see the count of a record whose agent is not known.
+            Err(NoVote::Unjudged(cause)) if let Err(why) = &agent => {
+                return self.refuse(format!("{cause}, and {why}"));
+            }
             Err(why) => return self.add_outcome(item, &agent, None, Err(why)),
         };
-        for object in &objects {
+        if let (Some(cause), Ok(agent)) = (objects.warning, &agent) {
+            self.warn(agent, cause);
+        }
+        for object in &objects.all {
             let mut vote = self.vote(item, object, &agent);
             if let Ok(vote) = &mut vote {
                 self.identify(vote, hash);
@@ -212,14 +224,28 @@ impl BodyReader<'_> {
         sender: Option<&str>,
         vote: Result<Vote, NoVote>,
     ) {
-        if let Ok(agent) = agent
-            && !matches!(vote, Err(NoVote::Refused(_)))
-        {
+        let agent = agent
+            .as_deref()
+            .ok()
+            .filter(|_| !matches!(vote, Err(NoVote::Refused(_))));
+        let sender = sender.filter(|_| vote.is_ok());
+        if let Some(agent) = agent {
             self.note_doubts(agent, item, &vote);
-            let sender = sender.filter(|_| vote.is_ok());
-            self.speakers.add(agent, sender.map(str::to_owned));
         }
         let vote = vote.and_then(|vote| self.unless_visitor(vote));
+        let cause = vote.as_ref().err().and_then(NoVote::skip_cause);
+        self.inconclusive += usize::from(cause.is_some());
+        if let Some(agent) = agent {
+            self.skips.note(
+                agent,
+                &self.mapping.deciding_fields,
+                item.present.get(),
+                cause,
+            );
+            if cause.is_none() {
+                self.speakers.add(agent, sender.map(str::to_owned));
+            }
+        }
         self.add(vote);
     }
 
@@ -232,8 +258,10 @@ impl BodyReader<'_> {
         if let Some(cause) = senders.mark_if_busy(&mut vote, self.request.arrived_ms) {
             self.warn(vote.agent(), cause);
         }
-        match &vote.event {
-            Some(event) if !event.is_attack && !event.is_of_busy_client => Err(NoVote::Harmless),
+        match &mut vote.event {
+            Some(event) if !event.is_attack && !event.is_of_busy_client => {
+                Err(NoVote::skipped(event.doubt.take()))
+            }
             _ => Ok(vote),
         }
     }
@@ -266,7 +294,7 @@ impl BodyReader<'_> {
         if let Ok(agent) = agent_of(self.mapping, &Ok(None), self.request) {
             self.note_line(&agent, &line);
         }
-        self.messages += 1;
+        self.inconclusive += 1;
         self.add(line);
     }
 
@@ -351,7 +379,8 @@ impl BodyReader<'_> {
             warnings,
             speakers: self.speakers,
             digest: self.digest,
-            has_only_messages: self.messages > 0 && self.messages == self.count,
+            skips: self.skips,
+            is_inconclusive: self.inconclusive > 0 && self.inconclusive == self.count,
         }
     }
 }

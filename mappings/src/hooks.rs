@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use crate::{
     fields::Fields,
-    mapping::{Mapping, catalogue::Catalogue, terms::ScenarioTerms},
+    mapping::{Mapping, catalogue::Catalogue, tables::TableFiles, terms::ScenarioTerms},
     read::{
         clients::Proxies,
         expiry::AlertMemory,
@@ -105,6 +105,11 @@ impl Hooks {
             }
             named => named.cloned(),
         }
+    }
+
+    /// The files with the tables of all mappings that are opened here.
+    pub fn tables(&self) -> TableFiles {
+        self.mappings.tables.clone()
     }
 
     /// The names of the mappings from `--mapping`.

@@ -29,7 +29,8 @@ mod mapping;
 mod read;
 mod recognise;
 mod reduce;
-mod skipped;
+mod skip_cache;
+mod skips;
 pub mod split;
 pub mod times;
 mod unwrap;
@@ -37,7 +38,10 @@ mod unwrap;
 pub use body::{HookBody, MappedBody, Speakers};
 pub use hooks::Hooks;
 pub use logged::{LogLine, LoggedEvent, LoggedVote};
-pub use mapping::Mapping;
+pub use mapping::{
+    Mapping,
+    tables::{TableFiles, TableStatus},
+};
 pub use read::{
     busy_clients::{BusyClients, SenderLoad},
     clients::parse_proxy,
@@ -53,7 +57,8 @@ pub use reduce::{
     requests::{CountedRequests, REQUEST_WINDOW_MS, RequestRule, RequestThreshold},
 };
 
-pub use skipped::SkipCache;
+pub use skip_cache::{SkipCache, TopicSenders};
+pub use skips::{AgentSkips, SkipCause, Skips};
 pub use unwrap::firehose::has_packed_record;
 
 /// The fields of a report, as JSON.

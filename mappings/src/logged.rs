@@ -128,6 +128,7 @@ impl LoggedEvent<'_> {
             within_ms: self.within_ms,
             has_window: self.has_window,
             is_attack: self.is_attack,
+            doubt: None,
             has_unique_id: true,
             is_of_access_log: self.is_of_access_log,
             is_of_busy_client: false,
@@ -159,7 +160,7 @@ impl Hooks {
         let mut on_unpacked = |position, unpacked: Unpacked<'m, '_>| match unpacked {
             Unpacked::Item { mapping, item, .. } => match objects_of(mapping, item, request) {
                 Ok(objects) => {
-                    for object in &objects {
+                    for object in &objects.all {
                         on_line(self.read_line(position, mapping, item, object, request));
                     }
                 }

@@ -1,5 +1,7 @@
 //! Reads a time in the spellings that tools and logs use.
 
+use std::ops::RangeInclusive;
+
 use jiff::{
     Timestamp,
     civil::DateTime,
@@ -7,17 +9,48 @@ use jiff::{
     tz::{Offset, TimeZone},
 };
 
-/// Formats beside ISO 8601 and RFC 2822: of access logs, of Go, of `ctime`, of nginx's error log, of Snort, and of HAProxy.
-const FORMATS: [&str; 6] = [
+/// The years from 1980 to 2200, in ms since 1970. Another year shows a wrong unit or format, or a clock that was never set.
+pub(crate) const PLAUSIBLE_MS: RangeInclusive<i64> = 315_532_800_000..=7_289_654_400_000;
+
+/// Formats beside ISO 8601 and RFC 2822. A number can lack its leading zero, and a space can be left out.
+const FORMATS: [&str; 12] = [
+    // Access logs, and HAProxy.
     "%d/%b/%Y:%H:%M:%S%.f %z",
+    "%d/%b/%Y:%H:%M:%S%.f",
+    // Go, databases and appliances.
     "%Y-%m-%d %H:%M:%S%.f %z",
+    "%Y-%m-%d %H:%M:%S%.f %:z",
+    "%Y-%m-%dT%H:%M:%S%.f %z",
+    "%Y-%m-%dT%H:%M:%S%.f %:z",
+    "%Y-%m-%d %H:%M:%S%.f",
+    // `ctime`, nginx's error log, and Suricata's fast.log.
     "%a %b %d %H:%M:%S%.f %Y",
     "%Y/%m/%d %H:%M:%S%.f",
     "%m/%d/%Y-%H:%M:%S%.f",
-    "%d/%b/%Y:%H:%M:%S%.f",
+    // American ones. Without AM or PM, the day could be first.
+    "%m/%d/%Y %I:%M:%S%.f %p",
+    "%b %d, %Y %I:%M:%S%.f %p",
 ];
 
-/// A time in ms since 1970. Without a zone, it is in UTC. Without a year, it is the one that is nearest to `now_ms`.
+/// Formats with a short year. Snort 2 writes it last, and Snort 3 first.
+const SHORT_YEAR_FORMATS: [&str; 4] = [
+    "%m/%d/%y-%H:%M:%S%.f",
+    "%y/%m/%d-%H:%M:%S%.f",
+    "%m/%d/%y %I:%M:%S%.f %p",
+    "%m/%d/%y, %I:%M:%S%.f %p",
+];
+
+/// The formats of syslog and of Snort, which have no year. We put one before them.
+const YEARLESS_FORMATS: [&str; 2] = ["%Y %b %d %H:%M:%S%.f", "%Y %m/%d-%H:%M:%S%.f"];
+
+/// Is this 1970 or the beginning of the year 1, in any zone? Programs write them for a time that is not set.
+pub(crate) fn is_unset(at_ms: i64) -> bool {
+    const YEAR_ONE_MS: i64 = -62_135_596_800_000;
+    const DAY_MS: i64 = 86_400_000;
+    (-DAY_MS..=0).contains(&at_ms) || at_ms.abs_diff(YEAR_ONE_MS) <= DAY_MS.unsigned_abs()
+}
+
+/// A time in ms since 1970. Without a zone, it is in UTC. If the year is missing or ambiguous, it is the one that is nearest to `now_ms`.
 pub fn parse(text: &str, now_ms: i64) -> Option<i64> {
     let text = text.trim().trim_matches(['[', ']']);
     if let Ok(number) = text.parse::<f64>() {
@@ -29,6 +62,12 @@ pub fn parse(text: &str, now_ms: i64) -> Option<i64> {
         .then(|| parse_format(text, FORMATS[0]))
         .flatten()
         .or_else(|| text.parse().ok())
+        .or_else(|| {
+            nearest(
+                SHORT_YEAR_FORMATS.map(|format| parse_format(text, format)),
+                now_ms,
+            )
+        })
         .or_else(|| {
             FORMATS
                 .into_iter()
@@ -45,11 +84,18 @@ fn parse_without_year(text: &str, now_ms: i64) -> Option<Timestamp> {
     let year = Offset::UTC
         .to_datetime(Timestamp::from_millisecond(now_ms).ok()?)
         .year();
-    (year - 1..=year + 1)
-        .filter_map(|year| {
-            in_utc(DateTime::strptime("%Y %b %d %H:%M:%S%.f", format!("{year} {text}")).ok()?)
-        })
-        .min_by_key(|time| time.as_millisecond().abs_diff(now_ms))
+    let with_years = (year - 1..=year + 1).map(|year| format!("{year} {text}"));
+    let readings =
+        with_years.flat_map(|text| YEARLESS_FORMATS.map(|format| parse_format(&text, format)));
+    nearest(readings, now_ms)
+}
+
+fn nearest(
+    readings: impl IntoIterator<Item = Option<Timestamp>>,
+    now_ms: i64,
+) -> Option<Timestamp> {
+    let all = readings.into_iter().flatten();
+    all.min_by_key(|time| time.as_millisecond().abs_diff(now_ms))
 }
 
 fn parse_format(text: &str, format: &str) -> Option<Timestamp> {
@@ -105,6 +151,17 @@ mod tests {
             ("Thu, 01 Jan 2026 12:00:00 GMT", Some(0)),
             ("Jan  1 12:00:00", Some(0)),
             ("Dec 31 12:00:00", Some(-86_400_000)),
+            ("01/01-12:00:00.250000 ", Some(250)),
+            ("12/31/25-12:00:00.000000", Some(-86_400_000)),
+            ("26/01/01-12:00:00.250000", Some(250)),
+            ("2026-01-01 13:00:00.250 +01:00", Some(250)),
+            ("2026-01-01T07:00:00 -0500", Some(0)),
+            ("2026-01-01 9:00:00", Some(-10_800_000)),
+            ("1/2/2026 12:00:00 AM", Some(43_200_000)),
+            ("1/1/2026 1:00:00 PM", Some(3_600_000)),
+            ("1/1/26, 1:00:00 PM", Some(3_600_000)),
+            ("Jan 1, 2026 1:00:00 PM", Some(3_600_000)),
+            ("01/02/2026 12:00:00", None),
             ("2026/01/01 12:00:00 CET", None),
             ("NaN", None),
             ("noon", None),

@@ -9,10 +9,7 @@ use tokio::{
 
 use super::*;
 use crate::{
-    application::{
-        check_servers,
-        process::{read_file, reload_routes},
-    },
+    application::{check_servers, process::reload_routes},
     delivery::{
         Dispatcher, dead_letters::DeadLetters, senders::SendContext, smtp::tests::TestServer,
     },
@@ -60,7 +57,11 @@ async fn a_reload_that_leaves_outages_without_a_recipient_keeps_the_old_routes()
     ];
     let settings: NotifierSettings = try_parse(args.map(Into::into).into()).unwrap();
     let (current, watched) = watch::channel(settings.routes().unwrap());
-    let known = read_file(&settings.config);
+    let known = settings
+        .config
+        .routes
+        .as_deref()
+        .map(common::process::watched_file::WatchedFile::new);
     std::fs::write(&file, format!("{text}objects = ['shop']")).unwrap();
     let healths = [Health::default()];
     let pause = Duration::from_millis(10);
@@ -87,7 +88,11 @@ async fn a_routes_file_that_is_gone_is_reported() {
     let health = Health::starting();
     health.set_ok(Component::KAFKA);
     let (current, _watched) = watch::channel(settings.config.routes().unwrap());
-    let known = read_file(&settings.config);
+    let known = settings
+        .config
+        .routes
+        .as_deref()
+        .map(common::process::watched_file::WatchedFile::new);
     let seen = health.clone();
     tokio::spawn(async move {
         reload_routes(

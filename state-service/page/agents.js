@@ -12,7 +12,7 @@ import { ago, ask, count, duration, fill, h, idText, objectPath, time } from "./
  * @typedef {{
  *   agent_id: string, max_silence_ms: ?number, silent: ?boolean, disagrees: ?boolean, last_heard_ms: ?number,
  *   clock_offset_ms: ?number, fresh_votes: number, muted_votes: number, alone: number, only_voter: number, mute: ?Order,
- *   addresses: string[], senders: string[], last_warning: ?Complaint, last_refusal: ?Complaint
+ *   addresses: string[], senders: string[], skipped?: Record<string, number>, last_warning: ?Complaint, last_refusal: ?Complaint
  * }} Agent
  * @typedef {{agents: Agent[], unknown_senders: Complaint[], counted_at_ms: ?number, truncated: boolean, partial: boolean}} AgentList
  */
@@ -148,6 +148,7 @@ function agentSection(agent, isCounted) {
     h("p", { class: "quiet" }, facts.filter(Boolean).join(" · ")),
     agent.mute && h("p", {}, orderedBy("Muted", agent.mute), agent.mute.partial && ". Some partitions do not have the mute: mute the agent again."),
     senders.length > 0 && h("p", {}, "These senders use this name, so they are one vote: ", foreign(senders.join(", "))),
+    Object.entries(agent.skipped ?? {}).map(([cause, records]) => h("p", {}, `${count(records, "record")} skipped: `, foreign(cause))),
     agent.last_refusal && h("p", { class: isRefused(agent) ? "failed" : null }, complaint("Refused", agent.last_refusal)),
     agent.last_warning && h("p", {}, complaint("Warned", agent.last_warning)));
 }

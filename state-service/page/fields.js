@@ -1,7 +1,7 @@
 // The scenario's own fields of a state: as columns of the list, as its filter, and as facts in a panel.
 
 import { h, isCause } from "./show.js";
-import { labelOf, labelled } from "./values.js";
+import { labelOf, labelled, valuesOf } from "./values.js";
 
 /**
  * @typedef {Record<string, string | number | boolean>} Fields
@@ -44,7 +44,8 @@ export const fieldPhrases = (columns, fields) => columns.fields.flatMap((name) =
 });
 
 /** Does a row pass a filter such as `team:shop`, as in the API? @param {Row} row @param {?string} filter */
-export const hasField = ({ fields }, filter) => !filter || Object.entries(fields ?? {}).some(([name, value]) => `${name}:${value}` === filter);
+export const hasField = ({ fields }, filter) => !filter || Object.entries(fields ?? {})
+  .some(([name, value]) => [value, ...valuesOf(value)].some((one) => `${name}:${one}` === filter));
 
 /** The texts and booleans by which the rows can be filtered, by field. The `chosen` filter is always among them. @param {Row[]} rows @param {?string} chosen */
 export function choices(rows, chosen) {
@@ -56,7 +57,7 @@ export function choices(rows, chosen) {
     if (values.size < MAX_CHOICES) found.set(name, values.add(value));
   };
   if (chosen) add(chosen.split(":")[0], chosen.slice(chosen.indexOf(":") + 1));
-  for (const { fields } of rows) for (const name in fields) if (typeof fields[name] !== "number") add(name, String(fields[name]));
+  for (const { fields } of rows) for (const name in fields) if (typeof fields[name] !== "number") for (const value of valuesOf(fields[name])) add(name, value);
   return [...found].map(([name, values]) => ({ name, values: [...values].sort() })).sort((a, b) => a.name.localeCompare(b.name));
 }
 

@@ -19,6 +19,7 @@ const PROBLEMS = new Map([
   ["stale_votes", "Alarms depend on a silent agent"],
   ["trouble_missed", "A problem was reported too late"],
   ["few_replicas", "Topics have too few replicas"],
+  ["stale_table", "A lookup table is out of date"],
 ]);
 
 const are = (n) => `${count(n, "object")} ${n === 1 ? "is" : "are"}`;

@@ -49,13 +49,25 @@ function numberText(value, scale) {
  * @param {string} name @param {unknown} value @param {Description} [description] @returns {{label: string, content: string | Node}}
  */
 export function labelled(name, value, description = described) {
-  if (typeof value !== "number") return { label: labelOf(name), content: typeof value === "boolean" ? (value ? "yes" : "no") : String(value) };
+  if (typeof value !== "number") return { label: labelOf(name), content: typeof value === "boolean" ? (value ? "yes" : "no") : valuesOf(value).join(", ") };
   const atMs = timeMs(name, value, description);
   if (atMs !== null) return { label: labelOf(name.replace(/_ms$/, "")), content: time(atMs, "second") };
   const { logicalType, scale } = description.fields.get(name) ?? {};
   if (logicalType === "date" && Math.abs(value) < 1e6) return { label: labelOf(name), content: new Date(value * 86_400_000).toISOString().slice(0, 10) };
   const [suffix, unit] = UNITS.find(([end]) => name.endsWith(end)) ?? ["", ""];
   return { label: labelOf(name.slice(0, name.length - suffix.length)), content: numberText(value, scale) + unit };
+}
+
+/** The values of a field. A text with a JSON array of texts has several. @param {unknown} value @returns {string[]} */
+export function valuesOf(value) {
+  const text = String(value);
+  try {
+    const list = text.startsWith('["') && JSON.parse(text);
+    if (list && list.every((/** @type {unknown} */ one) => typeof one === "string")) return list;
+  } catch {
+    // Any other text is one value.
+  }
+  return [text];
 }
 
 /** A list of plain values is one text. @param {unknown[]} items */

@@ -116,6 +116,8 @@ pub enum ProblemReason {
     FewReplicas,
     /// Objects cannot get an alarm, because agents have stopped repeating their votes about them.
     VotersLost,
+    /// The file with a lookup table has changed, but cannot be used.
+    StaleTable,
     /// A reason of a later release.
     #[serde(other)]
     Other,

@@ -11,3 +11,4 @@ pub mod recent;
 pub mod shutdown;
 pub mod text;
 pub mod time;
+pub mod watched_file;

@@ -2,9 +2,10 @@
 
 use std::{fmt, str::FromStr};
 
-use super::Fields;
+use super::{Fields, text_list};
 
 /// The name of a field, and the value that it must have. A number or a boolean is compared as text, such as `443` or `true`.
+/// Of a [list](text_list), one value must match.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FieldFilter {
     pub name: String,
@@ -15,7 +16,10 @@ impl FieldFilter {
     #[must_use]
     pub fn matches(&self, fields: &Fields) -> bool {
         let value = fields.get(&self.name);
-        value.is_some_and(|value| value.to_string() == self.value)
+        value.is_some_and(|value| {
+            let text = value.to_string();
+            text == self.value || text_list::values_of(&text).any(|one| one == self.value)
+        })
     }
 }
 
@@ -48,6 +52,7 @@ mod tests {
         let fields = Fields::new()
             .with("team", "shop")
             .with("address", "2001:db8::1")
+            .with("owners", r#"["shop","data"]"#)
             .with("port", 443.0)
             .with("is_public", true);
         for (text, expected) in [
@@ -56,6 +61,8 @@ mod tests {
             ("team:Shop", Some(false)),
             ("owner:shop", Some(false)),
             ("address:2001:db8::1", Some(true)),
+            ("owners:data", Some(true)),
+            ("owners:dat", Some(false)),
             ("port:443", Some(true)),
             ("is_public:true", Some(true)),
             ("team", None),

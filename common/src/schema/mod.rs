@@ -44,6 +44,8 @@ pub mod incident;
 #[doc(hidden)]
 pub mod pattern;
 #[doc(hidden)]
+pub mod text_list;
+#[doc(hidden)]
 pub mod urls;
 #[doc(hidden)]
 pub use {capability::Capability, check::CheckCodec};

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use super::{Mapping, file, terms::ScenarioTerms};
+use super::{Mapping, file, tables::TableFiles, terms::ScenarioTerms};
 
 /// The name and the text of each file in the folder `mappings`. `build.rs` lists them.
 pub(crate) const SHIPPED: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/mappings.rs"));
@@ -22,7 +22,7 @@ impl Entry {
     fn mapping(&self, name: &str) -> &Arc<Mapping> {
         match self {
             Self::Shipped(text, parsed) => parsed.get_or_init(|| {
-                let mapping = file::parse(name, text, Path::new(""));
+                let mapping = file::parse(name, text, Path::new(""), &TableFiles::default());
                 Arc::new(mapping.expect("a test parses it"))
             }),
             Self::Own(mapping) => mapping,
@@ -34,6 +34,7 @@ impl Entry {
 pub(crate) struct Catalogue {
     by_name: BTreeMap<String, Entry>,
     pub(crate) terms: ScenarioTerms,
+    pub(crate) tables: TableFiles,
 }
 
 impl Catalogue {
@@ -41,6 +42,7 @@ impl Catalogue {
         Self {
             by_name: shipped(),
             terms,
+            tables: TableFiles::default(),
         }
     }
 
@@ -67,7 +69,7 @@ impl Catalogue {
 
     /// Reads a user's mapping, which must fit the scenario. A file that it names is relative to `folder`.
     pub(crate) fn parse(&self, name: &str, text: &str, folder: &Path) -> Result<Mapping, String> {
-        let mapping = file::parse(name, text, folder)?;
+        let mapping = file::parse(name, text, folder, &self.tables)?;
         self.terms.check(&mapping)?;
         Ok(mapping)
     }

@@ -1,17 +1,55 @@
 //! Parses the file of a mapping, and refuses keys that contradict each other.
 
-use std::{collections::BTreeMap, mem::take, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem::take,
+    path::Path,
+};
 
 use common::{process::config::parse_toml, schema::CheckFields};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::{
     AlertRule, EventRule, FieldRule, ItemFormat, ItemShape, Kind, Mapping, ServerMessages,
-    SkipRule, SlotRule, VerdictRule, expression::fingerprint, line::LinePatterns,
-    selectors::Selectors, tables::Tables,
+    SkipRule, SlotRule, VerdictRule,
+    expression::fingerprint,
+    line::LinePatterns,
+    selectors::{Selectors, as_list},
+    tables::{self, TableFiles},
 };
-use crate::split::paths::ReadPaths;
+use crate::{skips::DecidingFields, split::paths::ReadPaths};
+
+/// The keys whose names no scenario would give to a field.
+const KEYS_OF_NO_FIELD: [&str; 9] = [
+    "skip_if",
+    "skip_if_null",
+    "require",
+    "withdraw_if",
+    "valid_for",
+    "sends_changes",
+    "repeat_interval",
+    "alarm_until",
+    "optional_fields",
+];
+/// The other keys, apart from the tables.
+pub(super) const KEYS_OF_SOME_FIELDS: [&str; 15] = [
+    "line",
+    "items",
+    "truncated",
+    "unclear",
+    "object",
+    "host",
+    "agent",
+    "server",
+    "check",
+    "time",
+    "began",
+    "valid_from",
+    "verdict",
+    "expires",
+    "tables",
+];
 
 /// The keys as they are written.
 #[derive(Default, Deserialize)]
@@ -54,15 +92,24 @@ struct MappingFile {
 }
 
 /// A file that the mapping names is relative to `folder`.
-pub(super) fn parse(name: &str, text: &str, folder: &Path) -> Result<Mapping, String> {
+pub(super) fn parse(
+    name: &str,
+    text: &str,
+    folder: &Path,
+    files: &TableFiles,
+) -> Result<Mapping, String> {
+    check_misplaced_keys(text)?;
     let mut file: MappingFile = parse_toml(text)?;
     file.check_rivals()?;
-    let tables = Tables::read(file.tables.take(), folder)?;
-    file.check_variables(&tables)?;
+    file.check_variables()?;
+    let inputs = file.selectors().flat_map(Selectors::inputs);
+    let table_uses = Vec::from_iter(inputs.flat_map(|inputs| inputs.tables.clone()));
     Ok(Mapping {
         name: name.to_owned(),
-        fingerprint: fingerprint(&[text, &tables.file_text].concat()),
-        tables,
+        fingerprint: fingerprint(text),
+        tables: tables::read(file.tables.take(), folder, &table_uses, files)?,
+        deciding_fields: file.mark_deciding_fields(),
+        field_names: file.field_names(),
         paths: file.paths_of(file.selectors()),
         skip_paths: file.skip_paths(),
         kind: file.take_kind()?,
@@ -133,7 +180,10 @@ impl MappingFile {
             return ReadPaths::All;
         }
         let mut paths = ReadPaths::NONE;
-        for path in keys.flat_map(|key| key.paths_in("item")) {
+        for path in keys
+            .flat_map(Selectors::inputs)
+            .flat_map(|inputs| &inputs.paths)
+        {
             paths.add(path);
         }
         paths
@@ -155,18 +205,37 @@ impl MappingFile {
         (can_skip && !can_warn && paths != ReadPaths::All).then_some(paths)
     }
 
-    /// A variable without a value would not fail, but let each record be skipped.
-    fn check_variables(&self, tables: &Tables) -> Result<(), String> {
-        let mut early = self.selectors_before_object();
-        if let Some(key) = early.find(|key| key.paths_in("object").next().is_some()) {
-            return Err(format!(
-                "{key}: the variable object is not known yet here; use it in [fields], check or verdict"
-            ));
+    fn mark_deciding_fields(&mut self) -> DecidingFields {
+        let mut fields = DecidingFields::default();
+        let attack_if = self
+            .events
+            .as_mut()
+            .and_then(|rule| rule.attack_if.as_mut());
+        let keys = [&mut self.skip_if, &mut self.object].into_iter();
+        for key in keys.chain(&mut self.verdict).chain(attack_if) {
+            key.mark_as_deciding(&mut fields);
         }
-        let used = self.selectors().flat_map(|key| key.paths_in("tables"));
-        match used.filter_map(<[_]>::first).find(|name| !tables.has(name)) {
-            Some(name) => Err(format!(
-                "there is no table {name}: add it to the key tables"
+        fields
+    }
+
+    /// Without the numbers, which can be indexes of lists.
+    fn field_names(&self) -> BTreeSet<String> {
+        let keys = self.selectors().filter(|_| self.line.is_none());
+        let names = keys
+            .flat_map(Selectors::inputs)
+            .flat_map(|inputs| &inputs.names);
+        names
+            .filter(|name| name.parse::<usize>().is_err())
+            .cloned()
+            .collect()
+    }
+
+    /// A variable without a value would not fail, but let each record be skipped.
+    fn check_variables(&self) -> Result<(), String> {
+        let mut early = self.selectors_before_object();
+        match early.find(|key| key.inputs().any(|inputs| inputs.has_object)) {
+            Some(key) => Err(format!(
+                "{key}: the variable object is not known yet here; use it in [fields], check or verdict"
             )),
             None => Ok(()),
         }
@@ -234,6 +303,50 @@ impl MappingFile {
             Err("forwarded needs the key distinct, which has the address of the proxy".to_owned())
         } else {
             Ok(())
+        }
+    }
+}
+
+/// In TOML, a key belongs to the last table above it. Other checks would not notice such a key, or would not name the cause.
+fn check_misplaced_keys(text: &str) -> Result<(), String> {
+    let file: Map<String, Value> = parse_toml(text)?;
+    let inner_tables = file
+        .get("tables")
+        .and_then(Value::as_object)
+        .into_iter()
+        .flatten();
+    let inner_tables = inner_tables.map(|(name, table)| (format!("tables.{name}"), table));
+    let tables = file
+        .iter()
+        .map(|(name, table)| (name.clone(), table))
+        .chain(inner_tables);
+    for (table, entries) in tables {
+        let mut entries = entries.as_object().into_iter().flatten();
+        if let Some((key, _)) = entries.find(|(key, value)| is_misplaced(key, value, &table, &file))
+        {
+            return Err(format!(
+                "the key {key} stands below [{table}], so TOML has put it into that table: move it above the first table"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn is_misplaced(key: &str, value: &Value, table: &str, file: &Map<String, Value>) -> bool {
+    let is_selector = as_list(value)
+        .first()
+        .and_then(Value::as_str)
+        .is_some_and(|text| text.starts_with(['/', '{']));
+    let has_object = file.contains_key("object") || file.contains_key("host");
+    match key {
+        "line" if table == "messages" => false,
+        "object" | "host" if !has_object => true,
+        _ if KEYS_OF_NO_FIELD.contains(&key) => true,
+        // A report can have a field with such a name, and a table can have such a key.
+        _ if table.ends_with("fields") => false,
+        _ => {
+            KEYS_OF_SOME_FIELDS.contains(&key)
+                && (is_selector || ["events", "messages"].contains(&table))
         }
     }
 }

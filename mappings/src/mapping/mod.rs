@@ -1,26 +1,26 @@
 //! What a mapping says: how its items look, and where each part of a vote is in them. `docs/reference/mappings.md` explains the keys
 //! of its file.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde::{Deserialize, Deserializer, de::Error as _};
 
 use self::{
     line::{LinePatterns, Patterns},
     selectors::Selectors,
-    tables::Tables,
 };
-use super::split::paths::ReadPaths;
+use super::{skips::DecidingFields, split::paths::ReadPaths};
 
 pub(super) mod catalogue;
 pub(super) mod expression;
 mod file;
-mod filters;
 mod fit;
 mod line;
-mod providers;
 pub(super) mod selectors;
-mod tables;
+pub(super) mod tables;
 pub(super) mod terms;
 
 /// A parsed and checked mapping.
@@ -35,12 +35,17 @@ pub struct Mapping {
     /// The optional ones come first, so that the others replace them.
     pub(super) fields: Vec<FieldRule>,
     pub(super) kind: Kind,
-    tables: Tables,
+    /// The value of the variable `tables`.
+    tables: minijinja::Value,
+    /// The fields that say whether an item is harmless, what its verdict is, and which objects it has.
+    pub(super) deciding_fields: DecidingFields,
+    /// The names of the fields that it reads of JSON, at any depth.
+    pub field_names: BTreeSet<String>,
     /// What its pointers and expressions read of a JSON value.
     pub paths: ReadPaths,
     /// The part of that which decides whether a value is skipped. `None` if the mapping skips nothing, or needs more of skipped values.
     pub(super) skip_paths: Option<ReadPaths>,
-    /// Changes with the text of its file, and with that of its tables.
+    /// Changes with the text of its file.
     pub fingerprint: String,
 }
 

@@ -1,21 +1,19 @@
 //! Finds a value in a tool's JSON, by a JSON pointer or by an expression of minijinja.
 
-use std::{borrow::Cow, cell::OnceCell, fmt, sync::Arc};
+use std::{borrow::Cow, cell::Cell, fmt};
 
 use itertools::Itertools as _;
-use minijinja::{
-    Expression,
-    value::{Object, Serde, ValueKind},
-};
+use minijinja::value::ValueKind;
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
     Mapping,
-    expression::{VARIABLES, compile, used_paths},
-    tables::Tables,
+    expression::{Effect, Expression, Gap, Inputs, Purpose, Scope, is_missing},
 };
 use crate::{
+    read::texts::shortened,
+    skips::DecidingFields,
     split::document::{Node, NodeRef},
     times,
 };
@@ -33,11 +31,11 @@ pub(crate) struct ItemContext<'c> {
 pub(crate) struct BodyItem<'v> {
     pub(crate) json: NodeRef<'v>,
     context: ItemContext<'v>,
-    tables: &'v Tables,
+    tables: &'v minijinja::Value,
     /// The object that is being read, once it is known.
     object: Option<&'v str>,
-    /// Made when the first expression runs.
-    variables: OnceCell<minijinja::Value>,
+    /// The set of [`DecidingFields`] that were needed so far, and have had a value.
+    pub(crate) present: Cell<u64>,
 }
 
 impl<'v> BodyItem<'v> {
@@ -47,7 +45,7 @@ impl<'v> BodyItem<'v> {
             context,
             tables: &mapping.tables,
             object: None,
-            variables: OnceCell::new(),
+            present: Cell::new(0),
         }
     }
 
@@ -55,40 +53,23 @@ impl<'v> BodyItem<'v> {
     pub(crate) fn about(&self, object: &'v str) -> Self {
         Self {
             object: Some(object),
-            variables: OnceCell::new(),
+            present: self.present.clone(),
             ..*self
         }
     }
 
-    fn variables(&self) -> minijinja::Value {
-        let variables = self.variables.get_or_init(|| {
-            minijinja::Value::from_object(Variables([
-                self.json.to_variable(),
-                self.context.scenario.into(),
-                self.tables.variable.clone(),
-                self.object.map(Into::into).unwrap_or_default(),
-            ]))
-        });
-        variables.clone()
+    fn scope(&self) -> Scope<'_> {
+        Scope {
+            item: Some(self.json),
+            scenario: self.context.scenario,
+            tables: Some(self.tables),
+            object: self.object,
+            present: Some(&self.present),
+        }
     }
 }
 
-/// The values of [`VARIABLES`].
-#[derive(Debug)]
-struct Variables([minijinja::Value; VARIABLES.len()]);
-
-impl Object for Variables {
-    fn get_value(self: &Arc<Self>, name: &minijinja::Value) -> Option<minijinja::Value> {
-        self.get_value_by_str(name.as_str()?)
-    }
-
-    fn get_value_by_str(self: &Arc<Self>, name: &str) -> Option<minijinja::Value> {
-        let index = VARIABLES.iter().position(|known| *known == name)?;
-        Some(self.0[index].clone())
-    }
-}
-
-/// A value that a selector has found.
+/// A value that a selector has found. It is not null.
 enum Found<'v> {
     /// A text that needs no copy.
     Text(&'v str),
@@ -98,29 +79,13 @@ enum Found<'v> {
 }
 
 impl<'v> Found<'v> {
-    fn is_null(&self) -> bool {
-        match self {
-            Self::Text(_) => false,
-            Self::Part(part) => part.is_null(),
-            Self::Computed(value) => value.is_null(),
-        }
-    }
-
-    /// Null and blank texts count as missing.
+    /// Blank texts count as missing.
     fn is_set(&self) -> bool {
         match self {
             Self::Text(text) => !is_blank(text),
             Self::Computed(Value::String(text)) => !is_blank(text),
-            other => !other.is_null(),
-        }
-    }
-
-    fn is_true(&self) -> bool {
-        match self {
-            Self::Text(text) => !text.is_empty(),
-            Self::Part(part) => part.to_variable().is_true(),
-            Self::Computed(Value::Bool(is_true)) => *is_true,
-            Self::Computed(value) => minijinja::Value::from(Serde(value)).is_true(),
+            Self::Computed(value) => !value.is_null(),
+            Self::Part(_) => true,
         }
     }
 
@@ -132,18 +97,18 @@ impl<'v> Found<'v> {
         }
     }
 
-    fn into_text(self) -> Cow<'v, str> {
+    /// Fails for a list or an object.
+    fn into_text(self) -> Result<Cow<'v, str>, Value> {
         match self {
-            Self::Text(text) => text.into(),
-            Self::Computed(Value::String(text)) => text.into(),
-            other => other.into_json().to_string().into(),
+            Self::Text(text) => Ok(text.into()),
+            other => scalar_text(other.into_json()).map(Cow::Owned),
         }
     }
 
-    /// The different elements of a list that are set. Any other value is a list of one.
-    fn into_texts(self) -> Vec<Cow<'v, str>> {
+    /// The elements of a list that are set. Any other value is a list of one.
+    fn into_texts(self) -> Result<Vec<Cow<'v, str>>, Value> {
         if let Self::Text(text) = self {
-            return vec![text.into()];
+            return Ok(vec![text.into()]);
         }
         let elements = match self.into_json() {
             Value::Array(elements) => elements,
@@ -153,91 +118,121 @@ impl<'v> Found<'v> {
             .into_iter()
             .map(Self::Computed)
             .filter(Self::is_set);
-        set.map(Self::into_text).unique().collect()
+        set.map(Self::into_text).collect()
+    }
+
+    fn has_null_element(&self) -> bool {
+        matches!(self, Self::Computed(Value::Array(elements)) if elements.contains(&Value::Null))
     }
 }
 
-#[derive(Debug)]
-enum Way {
-    /// The parts of a JSON pointer.
-    Pointer(Vec<String>),
-    Expression(Expression<'static, 'static>),
-    /// An expression without variables that gives this text.
-    Constant(String),
+/// A result, and the missing value that it depends on.
+pub(crate) struct Selected<'v, T> {
+    pub(crate) value: T,
+    pub(crate) gap: Option<Gap<'v>>,
 }
 
 #[derive(Debug)]
 struct Selector {
     written: String,
-    way: Way,
-    /// What it reads, as in [`used_paths`].
-    paths: Vec<Vec<String>>,
+    expression: Expression,
+    /// The text that an expression without variables gives.
+    constant: Option<String>,
 }
 
 impl Selector {
     fn parse(written: &Value) -> Result<Self, String> {
-        let written = written.as_str().unwrap_or_default();
-        let formula = written.trim().strip_prefix("{{");
-        match formula.and_then(|formula| formula.strip_suffix("}}")) {
-            Some(formula) => Self::of_expression(written, formula),
-            None if written.starts_with('/') => Ok(Self::of_pointer(written)),
-            None => Err(
-                "write a JSON pointer such as /labels/instance, an expression such as \
-                 {{ item.labels.instance }}, or a list of them"
-                    .to_owned(),
-            ),
-        }
-    }
-
-    fn of_pointer(written: &str) -> Self {
-        let parts = written.split('/').skip(1);
-        let parts = Vec::from_iter(parts.map(|part| part.replace("~1", "/").replace("~0", "~")));
-        Self {
-            written: written.to_owned(),
-            paths: vec![[&["item".to_owned()], &parts[..]].concat()],
-            way: Way::Pointer(parts),
-        }
-    }
-
-    fn of_expression(written: &str, formula: &str) -> Result<Self, String> {
-        let expression = compile(formula)?;
-        let paths = used_paths(formula);
-        let constant = paths.is_empty().then(|| expression.eval(()).ok()).flatten();
+        let text = written.as_str().unwrap_or_default();
+        let formula = text.trim().strip_prefix("{{");
+        let expression = match formula.and_then(|formula| formula.strip_suffix("}}")) {
+            Some(formula) => Expression::parse(formula)?,
+            None if text.starts_with('/') => Expression::of_pointer(parts_of_pointer(text)),
+            None => return Err(how_to_write(written)),
+        };
+        let constant = expression.as_constant();
         Ok(Self {
-            written: written.to_owned(),
-            way: match constant.as_ref().and_then(minijinja::Value::as_str) {
-                Some(text) => Way::Constant(text.to_owned()),
-                None => Way::Expression(expression),
-            },
-            paths,
+            written: text.to_owned(),
+            constant: constant.and_then(|value| Some(value.as_str()?.to_owned())),
+            expression,
         })
     }
 
-    fn value<'v>(&'v self, item: &BodyItem<'v>) -> Result<Option<Found<'v>>, String> {
-        match &self.way {
-            Way::Constant(text) => Ok(Some(Found::Text(text))),
-            Way::Pointer(parts) => {
-                let part = item.json.pointer(parts);
-                Ok(part.map(|part| part.as_str().map_or(Found::Part(part), Found::Text)))
-            }
-            Way::Expression(expression) => {
-                let value = expression
-                    .eval(item.variables())
-                    .map_err(|e| self.failure(&e))?;
-                let json = match value.kind() {
-                    ValueKind::Undefined => return Ok(None),
-                    ValueKind::Bool => Ok(value.is_true().into()),
-                    ValueKind::String => Ok(value.as_str().into()),
-                    _ => serde_json::to_value(value),
-                };
-                Ok(Some(Found::Computed(json.map_err(|e| self.failure(&e))?)))
-            }
+    fn value<'v>(&'v self, item: &BodyItem<'v>) -> Result<Selected<'v, Option<Found<'v>>>, String> {
+        let certain = |found| Selected {
+            value: Some(found),
+            gap: None,
+        };
+        if let Some(text) = &self.constant {
+            return Ok(certain(Found::Text(text)));
         }
+        if let Some((path, place)) = self.expression.as_field() {
+            let Some(part) = item.json.pointer(path).filter(|part| !part.is_null()) else {
+                let gap = Some(Gap {
+                    place,
+                    effect: Effect::Passed,
+                });
+                return Ok(Selected { value: None, gap });
+            };
+            item.present.update(|bits| bits | place.bit);
+            return Ok(certain(
+                part.as_str().map_or(Found::Part(part), Found::Text),
+            ));
+        }
+        let outcome = self.expression.evaluate(&item.scope(), Purpose::Value);
+        let outcome = outcome.map_err(|why| self.failure(&why))?;
+        let json = match outcome.value.kind() {
+            _ if is_missing(&outcome.value) => None,
+            ValueKind::Bool => Some(outcome.value.is_true().into()),
+            ValueKind::String => Some(outcome.value.as_str().into()),
+            _ => Some(serde_json::to_value(&outcome.value).map_err(|why| self.failure(&why))?),
+        };
+        Ok(Selected {
+            value: json.map(Found::Computed),
+            gap: outcome.gap,
+        })
     }
 
-    fn failure(&self, error: &dyn fmt::Display) -> String {
-        format!("{self} has failed: {error}")
+    fn is_true(&self, item: &BodyItem<'_>) -> Result<Selected<'_, bool>, String> {
+        let outcome = self.expression.evaluate(&item.scope(), Purpose::Condition);
+        let outcome = outcome.map_err(|why| self.failure(&why))?;
+        Ok(Selected {
+            value: outcome.value.is_true(),
+            gap: outcome.gap,
+        })
     }
+
+    /// Only a field can be null. In any other expression, that is the same as missing.
+    fn is_null(&self, item: &BodyItem<'_>) -> Result<bool, String> {
+        if let Some((path, _)) = self.expression.as_field() {
+            return Ok(item.json.pointer(path).is_some_and(NodeRef::is_null));
+        }
+        let outcome = self.expression.evaluate(&item.scope(), Purpose::Value);
+        Ok(outcome.map_err(|why| self.failure(&why))?.value.is_none())
+    }
+
+    /// The cause comes first, because messages cut a long text.
+    fn failure(&self, error: &dyn fmt::Display) -> String {
+        format!("{error}, in {self}")
+    }
+}
+
+fn parts_of_pointer(pointer: &str) -> Vec<String> {
+    let parts = pointer.split('/').skip(1);
+    parts
+        .map(|part| part.replace("~1", "/").replace("~0", "~"))
+        .collect()
+}
+
+fn how_to_write(written: &Value) -> String {
+    let constant = match written {
+        Value::String(text) if !text.contains("{{") => format!("'{text}'"),
+        Value::Number(_) | Value::Bool(_) => written.to_string(),
+        _ => "'text'".to_owned(),
+    };
+    format!(
+        "write a JSON pointer such as \"/labels/instance\", an expression such as \"{{{{ item.labels.instance }}}}\", or a list of them; \
+         a constant is \"{{{{ {constant} }}}}\""
+    )
 }
 
 impl fmt::Display for Selector {
@@ -266,29 +261,60 @@ impl Selectors {
         self.0.is_empty()
     }
 
-    /// For each use of this variable, the attributes that follow it.
-    pub(super) fn paths_in(&self, variable: &str) -> impl Iterator<Item = &[String]> {
-        let all = self.0.iter().flat_map(|selector| &selector.paths);
-        all.filter(move |path| path[0] == variable)
-            .map(|path| &path[1..])
+    pub(super) fn inputs(&self) -> impl Iterator<Item = &Inputs> {
+        self.0.iter().map(|selector| &selector.expression.inputs)
     }
 
-    /// The first value that `wanted` accepts.
-    fn first<'v>(
+    /// Adds the fields that these places read to `fields`, so that items note which of them they have.
+    pub(super) fn mark_as_deciding(&mut self, fields: &mut DecidingFields) {
+        let places = self
+            .0
+            .iter_mut()
+            .flat_map(|selector| &mut selector.expression.places);
+        for place in places.filter(|place| !place.is_table) {
+            place.bit = fields.add(&place.name);
+        }
+    }
+
+    /// The first value that is set. The search ends at an unknown one.
+    fn first_with_gap<'v>(
         &'v self,
         item: &BodyItem<'v>,
-        wanted: impl Fn(&Found<'v>) -> bool,
-    ) -> Result<Option<Found<'v>>, String> {
+    ) -> Result<Selected<'v, Option<Found<'v>>>, String> {
         for place in &self.0 {
-            if let Some(value) = place.value(item)?.filter(&wanted) {
-                return Ok(Some(value));
+            let found = place.value(item)?;
+            if found.value.as_ref().is_some_and(Found::is_set)
+                || found.has(Effect::Unknown).is_some()
+            {
+                return Ok(found);
             }
         }
-        Ok(None)
+        Ok(Selected {
+            value: None,
+            gap: None,
+        })
+    }
+
+    fn first<'v>(&'v self, item: &BodyItem<'v>) -> Result<Option<Found<'v>>, String> {
+        self.if_known(self.first_with_gap(item)?)
+    }
+
+    fn if_known<T>(&self, found: Selected<'_, T>) -> Result<T, String> {
+        match found.has(Effect::Unknown) {
+            Some(gap) => Err(format!("{}, in {self}", gap.cause())),
+            None => Ok(found.value),
+        }
+    }
+
+    fn no_text(&self, value: &Value) -> String {
+        format!(
+            "{} at {self} is not a single value",
+            shortened(&value.to_string(), 60)
+        )
     }
 
     pub(crate) fn find(&self, item: &BodyItem<'_>) -> Result<Option<Value>, String> {
-        Ok(self.first(item, Found::is_set)?.map(Found::into_json))
+        Ok(self.first(item)?.map(Found::into_json))
     }
 
     /// Passes each element of the list at these places to `visit`. Any other value is a list of one. Returns `false` if there is none.
@@ -298,7 +324,7 @@ impl Selectors {
         visit: &mut dyn FnMut(NodeRef<'_>),
     ) -> Result<bool, String> {
         let computed;
-        let list = match self.first(item, Found::is_set)? {
+        let list = match self.first(item)? {
             None => return Ok(false),
             Some(Found::Part(part)) => part,
             Some(other) => {
@@ -313,57 +339,142 @@ impl Selectors {
         Ok(true)
     }
 
-    /// The first place that has no value, or null.
+    /// The first place that has no value.
     pub(crate) fn missing(&self, item: &BodyItem<'_>) -> Option<impl fmt::Display + use<'_>> {
-        self.0
-            .iter()
-            .find(|place| !matches!(place.value(item), Ok(Some(value)) if !value.is_null()))
+        let has_value =
+            |place: &Selector| place.value(item).is_ok_and(|found| found.value.is_some());
+        self.0.iter().find(|place| !has_value(place))
     }
 
     pub(crate) fn has_null(&self, item: &BodyItem<'_>) -> Result<bool, String> {
-        Ok(self.first(item, Found::is_null)?.is_some())
+        let all = self.0.iter().map(|place| place.is_null(item));
+        all.process_results(|mut all| all.any(|is_null| is_null))
     }
 
-    /// Whether any place has a value that is true in a condition: not false, null, 0 or empty.
+    /// Whether any place has a value that is true in a condition: not false, null, 0 or empty. One that is certain removes the gaps of the others.
+    pub(crate) fn condition(&self, item: &BodyItem<'_>) -> Result<Selected<'_, bool>, String> {
+        let mut any = Selected {
+            value: false,
+            gap: None,
+        };
+        for place in &self.0 {
+            match place.is_true(item) {
+                Ok(found) if found.value && found.gap.is_none() => return Ok(found),
+                // An earlier place may guard this one.
+                _ if any.value => {}
+                Ok(found) if found.value => any = found,
+                Ok(found) => any.gap = Gap::worse(any.gap, found.gap),
+                Err(why) => return Err(why),
+            }
+        }
+        Ok(any)
+    }
+
+    /// Like [`Self::condition`], but fails if the result is unknown.
     pub(crate) fn holds(&self, item: &BodyItem<'_>) -> Result<bool, String> {
-        Ok(self.first(item, Found::is_true)?.is_some())
+        self.if_known(self.condition(item)?)
+    }
+
+    pub(crate) fn text_with_gap<'v>(
+        &'v self,
+        item: &BodyItem<'v>,
+    ) -> Result<Selected<'v, Option<Cow<'v, str>>>, String> {
+        let Selected { value, gap } = self.first_with_gap(item)?;
+        let value = value.map(Found::into_text).transpose();
+        Ok(Selected {
+            value: value.map_err(|value| self.no_text(&value))?,
+            gap,
+        })
     }
 
     pub(crate) fn text<'v>(&'v self, item: &BodyItem<'v>) -> Result<Option<Cow<'v, str>>, String> {
-        Ok(self.first(item, Found::is_set)?.map(Found::into_text))
+        self.if_known(self.text_with_gap(item)?)
     }
 
-    /// Like [`Self::text`], but a list has several texts. The result is empty if the only values are lists without texts, and `None`
-    /// if there is no value at all.
-    pub(crate) fn texts<'v>(
+    /// Like [`Self::text`], but the elements of a list are joined with commas.
+    pub(crate) fn joined_text<'v>(
         &'v self,
         item: &BodyItem<'v>,
-    ) -> Result<Option<Vec<Cow<'v, str>>>, String> {
-        let mut texts: Option<Vec<_>> = None;
-        for place in &self.0 {
-            if let Some(value) = place.value(item)?.filter(Found::is_set)
-                && !texts.insert(value.into_texts()).is_empty()
-            {
-                break;
+    ) -> Result<Option<Cow<'v, str>>, String> {
+        match self.first(item)? {
+            None => Ok(None),
+            Some(Found::Text(text)) => Ok(Some(text.into())),
+            Some(other) => {
+                let texts = other.into_texts().map_err(|value| self.no_text(&value))?;
+                Ok((!texts.is_empty()).then(|| texts.join(",").into()))
             }
         }
-        Ok(texts)
+    }
+
+    /// The different ids at these places. The result is empty if the only values are lists without texts, and `None` if there is no
+    /// value at all. A text with a hole is no value. There is a gap only if an element is missing, or if the result is empty or unknown.
+    pub(crate) fn ids<'v>(
+        &'v self,
+        item: &BodyItem<'v>,
+    ) -> Result<Selected<'v, Option<Vec<Cow<'v, str>>>>, String> {
+        let mut none = Selected {
+            value: None,
+            gap: None,
+        };
+        for place in &self.0 {
+            let Selected { value, gap } = place.value(item)?;
+            match (value.filter(Found::is_set), gap.map(|gap| gap.effect)) {
+                (_, Some(Effect::Unknown)) => return Ok(Selected { value: None, gap }),
+                (None, _) | (_, Some(Effect::Hole)) => {}
+                (Some(found), _) => {
+                    let lacks_element = found.has_null_element();
+                    let mut ids = found.into_texts().map_err(|value| self.no_text(&value))?;
+                    if ids.len() > 1 {
+                        ids = ids.into_iter().unique().collect();
+                    }
+                    if !ids.is_empty() {
+                        return Ok(Selected {
+                            value: Some(ids),
+                            gap: gap.filter(|_| lacks_element),
+                        });
+                    }
+                    none = Selected {
+                        value: Some(ids),
+                        gap: Gap::worse(none.gap, gap),
+                    };
+                }
+            }
+        }
+        Ok(none)
     }
 
     /// The time at these places, in ms since 1970.
     pub(crate) fn time(&self, item: &BodyItem<'_>) -> Result<Option<i64>, String> {
+        self.time_unless(item, |_| false)
+    }
+
+    /// Like [`Self::time`], but 0 is no time, and neither is the year 1, which Go writes for one that is not set. It can be any time ahead.
+    pub(crate) fn time_if_set(&self, item: &BodyItem<'_>) -> Result<Option<i64>, String> {
+        let time = self.time_unless(item, |at_ms| {
+            times::is_unset(at_ms) || at_ms > *times::PLAUSIBLE_MS.end()
+        })?;
+        Ok(time.filter(|at_ms| *at_ms > 0))
+    }
+
+    /// Fails for an implausible time, unless it `is_special`.
+    fn time_unless(
+        &self,
+        item: &BodyItem<'_>,
+        is_special: impl Fn(i64) -> bool,
+    ) -> Result<Option<i64>, String> {
         let Some(text) = self.text(item)? else {
             return Ok(None);
         };
-        match times::parse(&text, item.context.arrived_ms) {
-            Some(at_ms) => Ok(Some(at_ms)),
+        let text = shortened(&text, 100);
+        match times::parse(text, item.context.arrived_ms) {
+            Some(at_ms) if times::PLAUSIBLE_MS.contains(&at_ms) || is_special(at_ms) => {
+                Ok(Some(at_ms))
+            }
+            Some(_) => Err(format!(
+                "{text:?} at {self} is not between the years 1980 and 2200"
+            )),
             None => Err(format!("{text:?} at {self} is not a time")),
         }
-    }
-
-    /// Like [`Self::time`], but without the year 1, which Go writes for a time that is not set.
-    pub(crate) fn time_if_set(&self, item: &BodyItem<'_>) -> Result<Option<i64>, String> {
-        Ok(self.time(item)?.filter(|ms| *ms > 0))
     }
 
     /// The duration at these places, in ms: a number of seconds, or a text such as `3h59m`.
@@ -376,6 +487,13 @@ impl Selectors {
         let ms = duration.and_then(|duration| duration.as_millis().try_into().ok());
         ms.map(Some)
             .ok_or_else(|| format!("{text:?} at {self} is not a duration"))
+    }
+}
+
+impl<'v, T> Selected<'v, T> {
+    /// The gap, if it has at least this effect.
+    pub(crate) fn has(&self, effect: Effect) -> Option<Gap<'v>> {
+        self.gap.filter(|gap| gap.effect >= effect)
     }
 }
 
@@ -402,4 +520,13 @@ pub(crate) fn as_text(value: &Value) -> String {
     value
         .as_str()
         .map_or_else(|| value.to_string(), str::to_owned)
+}
+
+/// A text, a number or a boolean as text. Returns any other value as the error.
+pub(crate) fn scalar_text(value: Value) -> Result<String, Value> {
+    match value {
+        Value::String(text) => Ok(text),
+        Value::Number(_) | Value::Bool(_) => Ok(value.to_string()),
+        other => Err(other),
+    }
 }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use common::schema::{Severity, Verdict};
 use serde_json::Value;
 
-use super::{Mapping, VerdictRule, selectors::as_text};
+use super::{Mapping, VerdictRule, file::KEYS_OF_SOME_FIELDS, selectors::as_text};
 
 /// Orders verdicts: by their severity, and then by whether they are routine.
 pub(crate) type Rank = (Severity, bool);
@@ -108,6 +108,10 @@ impl ScenarioTerms {
         }
         let mut required = mapping.fields.iter().filter(|field| !field.is_optional);
         match required.find(|field| self.type_of(&field.name).is_none()) {
+            Some(field) if KEYS_OF_SOME_FIELDS.contains(&&*field.name) => Err(format!(
+                "the reports of this scenario have no field {}: if you mean the key with that name, move it above [fields]",
+                field.name
+            )),
             Some(field) => Err(format!(
                 "the reports of this scenario have no field {}: remove it, or move it to [optional_fields]",
                 field.name

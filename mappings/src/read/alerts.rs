@@ -74,7 +74,7 @@ fn withdrawal(reading: &mut Reading<'_>, slot: Slot, at_ms: i64) -> Result<Vote,
     })
 }
 
-fn slot(reading: &Reading<'_>, rule: &AlertRule) -> Result<Slot, NoVote> {
+fn slot(reading: &mut Reading<'_>, rule: &AlertRule) -> Result<Slot, NoVote> {
     let object = sites::of_alert(reading)?;
     let mut check = reading.check()?;
     // Replicas repeat the same alert, each with its own beginning and end. As one check, they would undo each other.

@@ -116,13 +116,13 @@ pub(super) fn read(
     let Some(places) = &rule.distinct else {
         return Ok(());
     };
-    let text = places.text(item)?;
+    let text = places.joined_text(item)?;
     let text = text.ok_or_else(|| format!("nothing at {places}"))?;
     let list = rule
         .forwarded
         .as_ref()
-        .and_then(|places| places.text(item).ok()?);
-    let list = list.unwrap_or_default();
+        .map(|places| places.joined_text(item));
+    let list = list.transpose()?.flatten().unwrap_or_default();
     let is_local = rule.forwarded.is_some() && is_local_socket(&text);
     let sender = proxies.sender(if is_local { "127.0.0.1" } else { &text }, &list);
     // A server writes `-` if it does not know the client.

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     fields::Fields,
-    mapping::{EventRule, selectors::BodyItem, terms::RankedVerdict},
+    mapping::{EventRule, expression::Gap, selectors::BodyItem, terms::RankedVerdict},
 };
 
 /// An event that is older than this when it arrives does not count; in ms.
@@ -23,9 +23,11 @@ const REFUSALS: [u16; 4] = [403, 406, 429, 444];
 
 /// What the server has made of a request.
 #[derive(Clone, Copy)]
-struct Outcome {
+struct Outcome<'r> {
     status: Option<u16>,
     is_attack: bool,
+    /// Set if it is no attack only because a value is missing.
+    gap: Option<Gap<'r>>,
 }
 
 pub(super) fn read(reading: &mut Reading<'_>, rule: &EventRule) -> Result<Vote, NoVote> {
@@ -35,7 +37,7 @@ pub(super) fn read(reading: &mut Reading<'_>, rule: &EventRule) -> Result<Vote, 
         return vote(reading, rule, outcome);
     }
     if !counts_busy_clients(reading) {
-        return Err(NoVote::Harmless);
+        return Err(NoVote::skipped(outcome.gap.map(Gap::cause)));
     }
     // The URL has not asked for this request to be counted, so a mistake in it is no lost report.
     vote(reading, rule, outcome).map_err(|why| match why {
@@ -50,9 +52,11 @@ fn counts_busy_clients(reading: &Reading<'_>) -> bool {
         && reading.verdict().is_ok_and(RankedVerdict::is_alarm)
 }
 
-fn vote(reading: &mut Reading<'_>, rule: &EventRule, outcome: Outcome) -> Result<Vote, NoVote> {
+fn vote(reading: &mut Reading<'_>, rule: &EventRule, outcome: Outcome<'_>) -> Result<Vote, NoVote> {
     let verdict = reading.verdict()?;
-    let slot = reading.slot(&sites::of_event(reading)?, reading.check()?.as_deref())?;
+    let site = sites::of_event(reading)?;
+    let check = reading.check()?;
+    let slot = reading.slot(&site, check.as_deref())?;
     let mut vote = Vote {
         slot,
         verdict,
@@ -74,14 +78,23 @@ fn vote(reading: &mut Reading<'_>, rule: &EventRule, outcome: Outcome) -> Result
     Ok(vote)
 }
 
-fn outcome(rule: &EventRule, item: &BodyItem<'_>) -> Result<Outcome, String> {
+fn outcome<'r>(rule: &'r EventRule, item: &BodyItem<'_>) -> Result<Outcome<'r>, String> {
     let status = status(rule, item)?;
-    let is_attack = match &rule.attack_if {
-        Some(places) => places.holds(item)?,
-        None if rule.status.is_some() => status.is_some_and(|status| REFUSALS.contains(&status)),
-        None => true,
+    let (is_attack, gap) = match &rule.attack_if {
+        Some(places) => places
+            .condition(item)
+            .map(|found| (found.value, found.gap.filter(|_| !found.value)))?,
+        None if rule.status.is_some() => (
+            status.is_some_and(|status| REFUSALS.contains(&status)),
+            None,
+        ),
+        None => (true, None),
     };
-    Ok(Outcome { status, is_attack })
+    Ok(Outcome {
+        status,
+        is_attack,
+        gap,
+    })
 }
 
 /// Shippers can turn a status into a text or a fraction. Servers write `-` or `-1` if they have sent none.
@@ -103,7 +116,7 @@ fn valid_until_ms(
     reading: &mut Reading<'_>,
     rule: &EventRule,
     vote: &Vote,
-    outcome: Outcome,
+    outcome: Outcome<'_>,
     has_window: bool,
 ) -> Result<i64, NoVote> {
     let observed_ms = vote.observed_ms;
@@ -136,7 +149,7 @@ pub(super) fn is_long_connection(status: Option<u16>) -> bool {
 fn event(
     reading: &Reading<'_>,
     rule: &EventRule,
-    outcome: Outcome,
+    outcome: Outcome<'_>,
     vote: &Vote,
     has_window: bool,
 ) -> Result<Event, String> {
@@ -158,6 +171,7 @@ fn event(
         within_ms: rule.within_ms,
         has_window,
         is_attack: outcome.is_attack,
+        doubt: outcome.gap.map(Gap::cause),
         has_unique_id: id.is_some(),
         is_of_access_log: rule.has_ordinary_requests(),
         is_of_busy_client: false,
@@ -175,7 +189,7 @@ fn request_hash(id: &str, client: Option<&str>, observed_ms: i64) -> u64 {
 }
 
 /// Why a request is an attack.
-fn matched_rule(rule: &EventRule, item: &BodyItem<'_>, outcome: Outcome) -> Option<String> {
+fn matched_rule(rule: &EventRule, item: &BodyItem<'_>, outcome: Outcome<'_>) -> Option<String> {
     if !outcome.is_attack {
         return None;
     }

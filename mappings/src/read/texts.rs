@@ -2,9 +2,13 @@
 
 use std::borrow::Cow;
 
+use common::schema::text_list;
 use serde_json::Value;
 
-use crate::mapping::{expression::fingerprint, selectors::as_text};
+use crate::mapping::{
+    expression::fingerprint,
+    selectors::{as_text, scalar_text},
+};
 
 /// Longer texts are cut off, in bytes. Tools put whole answers of servers into their messages.
 pub(super) const MAX_TEXT_BYTES: usize = 1_000;
@@ -13,7 +17,7 @@ const MAX_LINE_BYTES: usize = 200;
 /// Maximum length of a report's `check_id`, in bytes.
 const MAX_CHECK_ID_BYTES: usize = 200;
 
-pub(super) fn shortened(text: &str, max_bytes: usize) -> &str {
+pub(crate) fn shortened(text: &str, max_bytes: usize) -> &str {
     &text[..text.floor_char_boundary(max_bytes)]
 }
 
@@ -44,23 +48,38 @@ pub(super) fn without_logins(text: &str) -> Cow<'_, str> {
     clean.into()
 }
 
-/// Converts a value for a field of this Avro type. A measurement that is not a number is left out, so that the
-/// vote still counts.
-pub(super) fn convert(value: Value, kind: &str) -> Option<Value> {
+/// Converts a value for a field of this Avro type. Only a text field can have several values, and it has none for an empty list.
+pub(super) fn convert(value: Value, kind: &str) -> Result<Option<Value>, String> {
+    let wrong = |value: &Value, what| {
+        format!(
+            "{} is not {what}",
+            shortened(&value.to_string(), MAX_LINE_BYTES)
+        )
+    };
     let number = || {
         let number = as_text(&value).trim().parse::<f64>().ok();
-        number.filter(|number| number.is_finite())
+        number
+            .filter(|number| number.is_finite())
+            .ok_or_else(|| wrong(&value, "a number"))
     };
     match kind {
-        "double" | "float" => number().map(Value::from),
-        "int" | "long" => number().map(|number| number.round().into()),
+        "double" | "float" => Ok(Some(number()?.into())),
+        "int" | "long" => Ok(Some(number()?.round().into())),
         "string" => {
-            let text = as_text(&value);
-            let text = without_logins(&text);
-            Some(shortened(&text, MAX_TEXT_BYTES).into())
+            let text = text_of(value).map_err(|value| wrong(&value, "a text"))?;
+            Ok(text.map(|text| shortened(&without_logins(&text), MAX_TEXT_BYTES).into()))
         }
-        _ => Some(value),
+        _ => Ok(Some(value)),
     }
+}
+
+fn text_of(value: Value) -> Result<Option<String>, Value> {
+    let Value::Array(elements) = value else {
+        return scalar_text(value).map(Some);
+    };
+    let set = elements.into_iter().filter(|element| !element.is_null());
+    let texts: Vec<String> = set.map(scalar_text).collect::<Result<_, _>>()?;
+    Ok(text_list::text_of(&texts))
 }
 
 pub(super) fn one_short_line(text: &str) -> String {

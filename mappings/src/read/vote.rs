@@ -7,6 +7,7 @@ use super::{busy_clients::PageRequest, pages::is_page};
 use crate::{
     fields::Fields,
     mapping::terms::{RankedVerdict, ScenarioTerms},
+    skips::SkipCause,
 };
 
 /// The place of a vote: an agent has one for each object and check.
@@ -107,8 +108,10 @@ impl Vote {
 /// Why an item does not become a vote.
 #[derive(Debug)]
 pub enum NoVote {
-    /// The mapping has understood it, and skips it.
+    /// The mapping skips it, because of a field that it has.
     Harmless,
+    /// The mapping cannot judge it.
+    Unjudged(SkipCause),
     /// It is a message of the server about itself.
     Message,
     /// It shows no attack, but lacks the evidence that it is harmless. Has the value of the key `unclear`.
@@ -121,6 +124,22 @@ pub enum NoVote {
     TooLate,
     /// It cannot be read, for this reason.
     Refused(String),
+}
+
+impl NoVote {
+    /// A skip that depends on a missing value, or on none.
+    pub(crate) fn skipped(cause: Option<SkipCause>) -> Self {
+        cause.map_or(Self::Harmless, Self::Unjudged)
+    }
+
+    /// `None` if the item is rejected, or if it shows that its agent works.
+    pub(crate) fn skip_cause(&self) -> Option<&SkipCause> {
+        match self {
+            Self::Unjudged(cause) => Some(cause),
+            Self::Unclear(_) => Some(&SkipCause::Unclear),
+            _ => None,
+        }
+    }
 }
 
 impl From<String> for NoVote {
@@ -136,6 +155,8 @@ pub struct Event {
     pub(crate) has_window: bool,
     /// If not, it counts only as a request.
     pub is_attack: bool,
+    /// Set if it is no attack only because a value is missing.
+    pub(crate) doubt: Option<SkipCause>,
     /// Is an event with the same id in its details a repeat, even within one batch?
     pub has_unique_id: bool,
     /// Does its log have ordinary requests, too?

@@ -1,8 +1,10 @@
 //! Warnings about the senders of webhooks.
 
-use std::{fmt, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use common::schema::urls::hide_queries;
+
+use crate::skips::SkipCause;
 
 /// A longer delay of events causes a warning, because its reason may be a wrong clock; in ms.
 pub(super) const USUAL_DELAY_MS: i64 = 15 * 60_000;
@@ -39,6 +41,10 @@ pub(crate) enum WarningCause {
     OnlyOtherSites(String),
     /// The expression of a field has failed.
     Field(String),
+    /// An item was skipped, because it lacks this field.
+    Unjudged(Arc<str>),
+    /// An item counts, although it lacks an object or a part of its check.
+    Incomplete(SkipCause),
     /// These two servers have voted under the agent's name.
     SharedName([String; 2]),
 }
@@ -82,6 +88,12 @@ impl fmt::Display for MonitorWarning {
             Cause::SharedName([one, other]) => format!(
                 "the servers {one:?} and {other:?} both report as agent {agent:?}, so they are one vote: unless they are \
                  replicas, give each its own login or label `agent`"
+            ),
+            Cause::Unjudged(path) => format!(
+                "a record of {agent:?} was skipped, because it lacks the field {path}: correct the mapping, or let it test the field with `is defined`"
+            ),
+            Cause::Incomplete(cause) => format!(
+                "a record of {agent:?} counts, but lacks an object or a part of its check: {cause}. If that is usual, use the filter default or select"
             ),
             Cause::Field(why) => format!("a report of {agent:?} lacks a field: {why}"),
         };

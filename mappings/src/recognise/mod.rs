@@ -140,7 +140,7 @@ impl<'m> Unpacker<'m, '_> {
         self.needs_whole_values = true;
         match Node::parse(json) {
             Ok(whole) => self.read_value(whole.get(), origin),
-            Err(error) => self.refuse(format!("not JSON: {error}")),
+            Err(error) => self.refuse(why_not_json(json, &error)),
         }
     }
 
@@ -153,7 +153,7 @@ impl<'m> Unpacker<'m, '_> {
         match Node::parse(line) {
             Ok(node) => self.read_value(node.get(), origin),
             Err(error) if expects_json || line.starts_with('{') => {
-                self.refuse(format!("not JSON: {error}"));
+                self.refuse(why_not_json(line, &error));
             }
             Err(_) if self.is_chosen => {
                 self.not_understood("the text does not match the key `line`");
@@ -392,12 +392,22 @@ impl<'m> Unpacker<'m, '_> {
     }
 }
 
-/// Can the items of a mapping be lines with a prefix, or other text than JSON?
+/// Can the items of a mapping be lines, perhaps with a prefix?
 fn reads_logs(mapping: &Mapping) -> bool {
-    match mapping.format.shape {
-        ItemShape::Json => mapping.has_events(),
-        ItemShape::List(_) => false,
-        ItemShape::Line(_) => true,
+    !matches!(mapping.format.shape, ItemShape::List(_))
+}
+
+/// Python and some other languages write numbers that JSON does not have.
+fn why_not_json(text: &str, error: &serde_json::Error) -> String {
+    let line = text.lines().nth(error.line().saturating_sub(1));
+    let rest = line.and_then(|line| line.get(error.column().saturating_sub(1)..));
+    let mut words = ["NaN", "Infinity"].into_iter();
+    match words.find(|word| rest.is_some_and(|rest| rest.starts_with(word))) {
+        Some(word) => format!(
+            "not JSON: it has {word} at column {}; let its sender write null instead",
+            error.column()
+        ),
+        None => format!("not JSON: {error}"),
     }
 }
 

@@ -7,7 +7,7 @@ use regex_automata::meta::Regex;
 use crate::split::{document::NodeRef, pattern::compile};
 
 /// A pattern that only this format matches, and the advice.
-const TEXT_FORMATS: [(&str, &str); 8] = [
+const TEXT_FORMATS: [(&str, &str); 7] = [
     (
         r"^---?[0-9A-Za-z]+--?-?[A-Z]--$",
         "the native audit log of ModSecurity or Coraza: set SecAuditLogFormat JSON",
@@ -27,10 +27,6 @@ const TEXT_FORMATS: [(&str, &str); 8] = [
     (
         r"^Connect from \S+ to \S+ \(\S+/\w+\)$",
         "HAProxy's log of connections, which has no requests: set `option httplog`",
-    ),
-    (
-        r"^1 \d{4}-\S+ \S+ \S+ \S+ \S+ [-\[]",
-        "syslog as in RFC 5424: send only the message, in HAProxy with `format raw`",
     ),
     (
         r"^#Fields: ",

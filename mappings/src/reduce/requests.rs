@@ -191,6 +191,7 @@ impl RequestRule {
                 needed: self.threshold_of(vote.object()).needed(),
                 within_ms: REQUEST_WINDOW_MS,
                 details,
+                doubt: None,
                 ..*event
             }),
             more_fields: vote.more_fields.clone(),

@@ -453,10 +453,10 @@ impl<'d> NodeRef<'d> {
         }
     }
 
-    /// The value for expressions. An object is not copied, and a list only down to its objects.
+    /// The value for expressions, in which null is missing. An object is not copied, and a list only down to its objects.
     pub(crate) fn to_variable(self) -> minijinja::Value {
         match self.entry() {
-            Entry::Null => ().into(),
+            Entry::Null => minijinja::Value::UNDEFINED,
             Entry::Bool(value) => value.into(),
             Entry::Unsigned(value) => value.into(),
             Entry::Signed(value) => value.into(),
@@ -557,7 +557,7 @@ mod tests {
             prop_assert_eq!(found.as_ref(), tree.pointer(&pointer));
             let copy = minijinja::Value::from(Serde(&tree));
             for variable in [node.get().to_variable(), Node::of(&tree).get().to_variable()] {
-                prop_assert_eq!(variable.to_string(), copy.to_string());
+                prop_assert_eq!(serde_json::json!(variable).to_string(), serde_json::json!(copy).to_string());
                 prop_assert_eq!((variable.is_true(), variable.len()), (copy.is_true(), copy.len()));
             }
         }

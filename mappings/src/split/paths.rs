@@ -1,6 +1,6 @@
 //! The parts of a JSON value that a mapping reads. The parser skips the rest, which is most of a sensor's record.
 
-use std::{collections::BTreeSet, fmt};
+use std::fmt;
 
 use serde::{
     Deserializer,
@@ -43,19 +43,6 @@ impl ReadPaths {
         };
         let field = fields.iter().find(|(known, _)| known == name);
         field.map(|(_, paths)| paths)
-    }
-
-    /// The names in all paths. Without the numbers, which can be indexes of lists.
-    pub fn names(&self) -> BTreeSet<&str> {
-        let mut names = BTreeSet::new();
-        if let Self::Fields(fields) = self {
-            for (name, paths) in fields {
-                names.insert(name.as_str());
-                names.extend(paths.names());
-            }
-        }
-        names.retain(|name| name.parse::<usize>().is_err());
-        names
     }
 
     /// Appends these parts of `json` to `out`, as JSON. Fails unless `json` is a single object.

@@ -56,6 +56,8 @@ pub(super) fn wrapped_twice(line: &str) -> Vec<String> {
         "Jan  3 12:00:00 edge-1 nginx: ",
         "<190>Jan 31 12:00:00 edge-1 nginx[7]: ",
         "<134>Jan  3 12:00:00 haproxy[8]: ",
+        "<134>1 2026-01-31T12:00:00.1+00:00 lb haproxy 8 - - ",
+        "<10>1 2026-01-31T12:00:00Z edge-1 nginx - - [a b=\"\\]\"][c]  ",
     ];
     bodies.extend(prefixes.map(|prefix| format!("{prefix}{line}\r\n").repeat(2)));
     bodies
@@ -129,7 +131,6 @@ fn a_known_format_that_is_not_read_is_named() {
         ("[Sat Jan 31 12:00:00.123456 2026] [core:error] [pid 7] a, b", "take the access log"),
         ("2026/01/31 12:00:00.123\tINFO\thttp.log.access.log0\thandled request\t{}", "format json"),
         ("<134>Jan 31 12:00:00 haproxy[8]: Connect from 192.0.2.7:40000 to 10.0.0.1:80 (web/HTTP)", "option httplog"),
-        ("<134>1 2026-01-31T12:00:00.1+00:00 lb haproxy 8 - - Proxy web started.", "format raw"),
         ("#Fields: date time x-edge-location", "W3C"),
         ("https 2026-01-31T12:00:00.1Z app/shop/50dc 192.0.2.7:2817", "load balancer"),
     ];

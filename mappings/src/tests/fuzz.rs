@@ -44,7 +44,7 @@ fn body() -> Value {
 }
 
 /// The JSON pointer of `value`, which is at `path`, and those of all values in it.
-fn pointers(path: String, value: &Value) -> Vec<String> {
+pub(super) fn pointers(path: String, value: &Value) -> Vec<String> {
     let fields = value.as_object().into_iter().flatten();
     let fields = fields.map(|(name, value)| (name.clone(), value));
     let items = value.as_array().into_iter().flatten().enumerate();

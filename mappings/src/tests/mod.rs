@@ -12,6 +12,7 @@ use super::{
 
 mod access_logs;
 mod attacks;
+mod changed_records;
 mod delivery;
 mod events;
 mod firewalls;
@@ -411,7 +412,7 @@ fn the_example_of_the_manual_works() {
         (json!({}), down),
         (json!({"lost": "80", "interval": "60", "tags": null}), down),
         (json!({"lost": "0"}), "shop.example.com rome UP"),
-        (json!({"lost": null}), "no verdict"),
+        (json!({"lost": null}), "skipped"),
     ] {
         let body = json!({"results": [with(body["results"][0].clone(), &changes)]});
         let found = told(&all, &mapping, json!({}), &body).remove(0);
@@ -446,12 +447,53 @@ fn bad_values_are_named() {
         (json!({"for": 60}), "2 x DOWN until 60 6.0"),
         (json!({"for": "-1h"}), "\"-1h\" at /for is not a duration"),
         (json!({"since": "noon"}), "\"noon\" at /since is not a time"),
-        (json!({"id": "a"}), "{{ item.id + 1 }} has failed: invalid operation"),
-        (json!({"lost": null}), "2 x DOWN; 0: a report of \"x\" lacks a field: {{ item.lost * 2 }} has failed"),
+        (json!({"id": "a"}), "id is \"a\", which is not a number, in {{ item.id + 1 }}"),
+        (json!({"lost": null}), "2 x DOWN; 0: a report of \"x\" lacks a field: lost: field lost is absent, in {{ item.lost * 2 }}"),
+        (json!({"for": [60]}), "[60] at /for is not a single value"),
+        (json!({"since": "0027-01-09T10:00:00Z"}), "\"0027-01-09T10:00:00Z\" at /since is not between the years 1980 and 2200"),
+        (json!({"since": 86_400}), "\"86400\" at /since is not between"),
+        (json!({"since": "0001-01-01T00:00:00Z"}), "2 x DOWN 6.0"),
     ];
     for (changes, expected) in cases {
         let body = with(json!({"id": 1, "lost": 3}), &changes);
         let found = told(&all, &own, json!({"agent": "x"}), &body).join("; ");
+        assert!(found.starts_with(expected), "{found}");
+    }
+}
+
+#[test]
+fn a_record_is_read_after_a_prefix_and_nan_is_named() {
+    let all = site_down();
+    let own = all
+        .parse("require = '/host'\nobject = '/host'\nfields.reason = '/rule'")
+        .unwrap();
+    for (body, expected) in [
+        (
+            r#"<10>Jan  9 10:00:00 a falco[7]: {"host": "a"}"#,
+            "a x DOWN",
+        ),
+        (
+            r#"<10>1 2026-01-09T10:00:00Z a falco - - -  {"host": "a"}"#,
+            "a x DOWN",
+        ),
+        (
+            r#"{"host": "a", "rule": ["b", null, 7]}"#,
+            r#"a x DOWN ["b","7"]"#,
+        ),
+        (
+            r#"{"host": "a", "rule": {"b": 1}}"#,
+            r#"a x DOWN; 0: a report of "x" lacks a field: reason: {"b":1} is not a text"#,
+        ),
+        (
+            r#"{"host": "a", "score": NaN}"#,
+            "not JSON: it has NaN at column 24",
+        ),
+        (
+            r#"{"host": "a", "score": -Infinity}"#,
+            "not JSON: it has Infinity",
+        ),
+    ] {
+        let found = lines(map(&all, &own, json!({"agent": "x"}), body, NOW_MS)).join("; ");
         assert!(found.starts_with(expected), "{found}");
     }
 }
@@ -517,7 +559,7 @@ fn a_mapping_must_fit_the_scenario() {
         ("\"/from\"", "\"from\"", "line 2: write a JSON pointer"),
         ("/from", "{{ item.a + }}", "line 2: syntax error"),
         ("/from", "{{ labels.a }}", "line 2: unknown variable labels"),
-        ("/from", "{{ range(9) }}", "line 2: unknown variable range"),
+        ("/from", "{{ range(9) }}", "line 2: unknown function range"),
         (
             "/from",
             "{{ item.a and item.b|lowr }}",
@@ -527,6 +569,23 @@ fn a_mapping_must_fit_the_scenario() {
             "/from",
             "{{ '|x' is not strng }}",
             "line 2: unknown test strng",
+        ),
+        ("\"/from\"", "\"rome\"", "a constant is \"{{ 'rome' }}\""),
+        ("\"/from\"", "60", "a constant is \"{{ 60 }}\""),
+        (
+            "lost =",
+            "skip_if =",
+            "the key skip_if stands below [fields]",
+        ),
+        (
+            "lost =",
+            "began =",
+            "if you mean the key with that name, move it above [fields]",
+        ),
+        (
+            "fields = { lost = \"/lost\" }",
+            "[tables.a]\ncheck = '/id'",
+            "the key check stands below [tables.a]",
         ),
         ("time =", "expires =", "expires replaces verdict"),
         ("time =", "when =", "line 3: unknown field `when`"),
@@ -548,7 +607,7 @@ fn a_mapping_must_fit_the_scenario() {
     ];
     for (right, wrong, expected) in cases {
         let why = site_down().parse(&OWN.replace(right, wrong)).unwrap_err();
-        assert!(why.starts_with(expected), "{why}");
+        assert!(why.contains(expected), "{why}");
     }
     let missing = Hooks::read::<Site>(&["no-such.toml".into()], SITE_DOWN).unwrap_err();
     assert!(

@@ -3,7 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result};
-use common::{http::access::Access, process::shutdown::Shutdown};
+use common::{
+    http::access::Access,
+    process::{shutdown::Shutdown, watched_file::WatchedFile},
+};
 use futures_util::future::join_all;
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -25,7 +28,7 @@ use crate::{
 };
 
 /// Time between two checks whether the routes file has changed.
-const ROUTES_POLL_INTERVAL: Duration = Duration::from_secs(5);
+const ROUTES_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs all applications in `settings` until `shutdown`.
 pub(crate) async fn run_all(settings: NotifierSettings, shutdown: Shutdown) -> Result<()> {
@@ -42,7 +45,7 @@ pub(crate) async fn run_all(settings: NotifierSettings, shutdown: Shutdown) -> R
     let address = listener.local_addr()?;
     tracing::info!(%address, "listening");
     // The file can change while this notifier waits for Kafka.
-    let routes_text = read_file(config);
+    let routes_file = config.routes.as_deref().map(WatchedFile::new);
     let (current, routes) = watch::channel(settings.routes()?);
     let dispatcher = Arc::new(Dispatcher::new(config)?);
     let watchdog = Watchdog::new(
@@ -74,7 +77,7 @@ pub(crate) async fn run_all(settings: NotifierSettings, shutdown: Shutdown) -> R
     let healths = Vec::from_iter(applications.iter().map(|(_, health)| health.clone()));
     let reloading = reload_routes(
         &settings,
-        routes_text,
+        routes_file,
         &current,
         &healths,
         ROUTES_POLL_INTERVAL,
@@ -132,31 +135,21 @@ async fn notify(
     join_all(running).await.into_iter().collect()
 }
 
-/// The content of the routes file; `None` if it cannot be read.
-pub(crate) fn read_file(config: &Config) -> Option<Vec<u8>> {
-    std::fs::read(config.routes.as_ref()?).ok()
-}
-
-/// Reads the routes file again at each SIGHUP and after each change. `known` is its content when it was last read. Returns
-/// only if the signal handler cannot be installed.
+/// Reads the routes again at each SIGHUP, and after each change of their `file`. Returns only if the signal handler cannot be installed.
 pub(crate) async fn reload_routes(
     settings: &NotifierSettings,
-    mut known: Option<Vec<u8>>,
+    mut file: Option<WatchedFile>,
     current: &watch::Sender<Routes>,
     healths: &[Health],
     interval: Duration,
 ) -> std::io::Result<()> {
     let mut hang_ups = signal(SignalKind::hangup())?;
-    let mut is_missing = false;
     loop {
         let is_asked = timeout(interval, hang_ups.recv()).await.is_ok();
-        let found = read_file(&settings.config);
-        // While an editor replaces the file, it may be missing for a moment.
-        let was_missing = std::mem::replace(&mut is_missing, found.is_none());
-        if !is_asked && (found == known || is_missing && !was_missing) {
+        let change = file.as_mut().and_then(WatchedFile::settled_change);
+        if !is_asked && change.is_none() {
             continue;
         }
-        known = found;
         match settings.routes() {
             Ok(new) => {
                 current.send_replace(new);

@@ -311,6 +311,7 @@ pub(crate) enum WarningKind {
     StaleVotes,
     TroubleMissed,
     FewReplicas,
+    StaleTable,
     /// The mail server, a mailbox or a webhook does not accept messages.
     ChannelDown,
     RecipientsMissing,
@@ -401,6 +402,17 @@ pub(super) fn of_warning(kind: WarningKind, about: &str) -> Condition {
                 "Kafka topics of {name} have too few replicas.",
                 "Alarms still work, but the loss of a broker can stop them, and lose their state.",
                 "First, add replicas to the topics named below. With three replicas, also set min.insync.replicas=2.",
+                "Cause: {detail}",
+            ],
+            ..WARNING
+        },
+        WarningKind::StaleTable => Condition {
+            // A slow export is not complete at once.
+            wait: Duration::from_mins(1),
+            verdict: "LOOKUP_TABLE_STALE",
+            message: &[
+                "A lookup table of {name} has changed, but the new version cannot be used.",
+                "Alarms still work with the last good version, but may name the wrong object or team. First, correct the file, because the service might not start with it.",
                 "Cause: {detail}",
             ],
             ..WARNING

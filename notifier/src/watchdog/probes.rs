@@ -237,6 +237,7 @@ fn finding(problem: &AlertingProblem) -> Option<Finding> {
         ProblemReason::StaleVotes => WarningKind::StaleVotes,
         ProblemReason::TroubleMissed => WarningKind::TroubleMissed,
         ProblemReason::FewReplicas => WarningKind::FewReplicas,
+        ProblemReason::StaleTable => WarningKind::StaleTable,
         _ => return None,
     };
     let about = match kind {

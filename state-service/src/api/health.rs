@@ -112,6 +112,8 @@ pub(super) struct ClusterAnswer {
     source_topics: Vec<String>,
     /// The ids of the instances with other source topics.
     other_sources: Vec<String>,
+    /// The files with lookup tables, as the instance that answers uses them.
+    tables: Vec<mappings::TableStatus>,
     /// How far the state is behind the present, for each partition that runs on this instance.
     #[schemars(with = "BTreeMap<String, i64>")]
     behind_ms: BTreeMap<u32, i64>,
@@ -140,6 +142,7 @@ pub(super) async fn cluster<A>(
         other_rules: cluster.peers.with_other_rules(),
         source_topics: cluster.source.topics(),
         other_sources: cluster.peers.with_other_sources(),
+        tables: cluster.tables.statuses(),
         behind_ms,
         forwarding_behind_ms: crate::cluster::forwarding::behind_ms(&cluster.query),
         wanted_standbys: context.wanted_standbys,

@@ -251,7 +251,8 @@ fn answer(app: &ScenarioApp, sender: &Sender, mut ingested: Ingested) -> Receive
     }
     sender.attribute_refusal(ingested.refused_agent.take());
     let speakers = std::mem::take(&mut ingested.speakers);
-    let is_sign_of_life = !ingested.has_only_messages;
+    senders.skipped(sender, &ingested.skips, now_ms);
+    let is_sign_of_life = !ingested.is_inconclusive;
     let mut received = Received::from(ingested);
     if received.status().is_success() && is_sign_of_life {
         let shared = senders.heard(sender, speakers, now_ms).into_iter();

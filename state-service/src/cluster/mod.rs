@@ -29,6 +29,7 @@ mod peers;
 pub(crate) mod position;
 pub(crate) mod read;
 pub(crate) mod source;
+mod tables;
 
 use batches::ReadBatcher;
 use client::{HANDED_OVER, OUTCOME, PARTITIONS, PeerClient, root_cause};
@@ -36,6 +37,7 @@ use lag::LagTracker;
 use peers::Peers;
 use position::RecordPosition;
 use source::{SourceHealth, SourceProblem};
+use tables::LookupTables;
 
 /// How long a request waits for an instance that owns the object, if the client sets no other time. A takeover takes
 /// about 2 s.
@@ -93,6 +95,7 @@ pub(crate) struct Cluster {
     pub(crate) peers: Peers,
     pub(crate) lag: Arc<LagTracker>,
     pub(crate) source: SourceHealth,
+    pub(crate) tables: LookupTables,
     batcher: Arc<ReadBatcher>,
     /// Cancelled when this instance begins to stop.
     stopping: Shutdown,
@@ -143,6 +146,7 @@ impl Cluster {
             peers: Peers::default(),
             lag,
             source: SourceHealth::default(),
+            tables: LookupTables::default(),
             stopping,
         }
     }

@@ -101,6 +101,9 @@ pub(crate) struct Agent {
     pub(super) addresses: BTreeSet<String>,
     /// Empty unless several senders arrive under this name, and so are one vote.
     pub(super) senders: BTreeSet<String>,
+    /// The number of records that its mapping could not judge, for each cause, since the instances started.
+    #[serde(default)]
+    pub(super) skipped: BTreeMap<String, u64>,
     pub(super) last_warning: Option<Fault>,
     pub(super) last_refusal: Option<Fault>,
 }
@@ -165,6 +168,9 @@ impl Agent {
         self.mute = self.mute.take().or(other.mute);
         self.addresses.extend(other.addresses);
         self.senders.extend(other.senders);
+        for (cause, count) in other.skipped {
+            *self.skipped.entry(cause).or_default() += count;
+        }
         self.last_warning = self.last_warning.take().max(other.last_warning);
         self.last_refusal = self.last_refusal.take().max(other.last_refusal);
     }

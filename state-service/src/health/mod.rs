@@ -38,6 +38,7 @@ mod planned_work;
 pub(crate) mod replicas;
 mod roster;
 pub(crate) mod senders;
+mod skips;
 
 use absence::AgentAbsences;
 pub(crate) use alerting::AgentsNeeded;
@@ -235,6 +236,19 @@ impl AgentService {
         facts.add_writes(&self.objects.writer.abandoned.lock(), now_ms);
         let cluster = &self.objects.cluster;
         facts.add_copies(&cluster.source.losses.lock(), now_ms);
+        for table in cluster.tables.statuses() {
+            if let Some(why) = &table.error {
+                let (instance, file) = (&view.instance, &table.file);
+                facts.add(
+                    &Condition::StaleTable {
+                        instance,
+                        file,
+                        why,
+                    },
+                    now_ms,
+                );
+            }
+        }
         if let Some(problem) = cluster.source_problem() {
             facts.add_source_problem(&problem, now_ms);
         }

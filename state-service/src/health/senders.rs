@@ -9,13 +9,14 @@ use std::{
 };
 
 use common::process::recent::RecentNames;
-use mappings::{Speakers, login::Login};
+use mappings::{Skips, Speakers, login::Login};
 use parking_lot::Mutex;
 use streams::task::fates::Fates;
 
 use super::{
     alerting::AlertingFacts,
     list::{Fault, InstanceAgents},
+    skips::SkipLog,
 };
 
 /// Maximum number of addresses, and of senders, that are kept for one agent.
@@ -67,6 +68,7 @@ struct Requests {
     senders: Seen,
     warning: Option<Fault>,
     refusal: Option<Fault>,
+    skips: SkipLog,
 }
 
 /// Allows one log line in a minute for each sender and status.
@@ -179,6 +181,16 @@ impl SenderLog {
         warnings
     }
 
+    /// Notes the records that a mapping could not judge.
+    pub(crate) fn skipped(&self, sender: &Sender, skips: &Skips, now_ms: i64) {
+        for (agent, skips) in skips.iter() {
+            let may_report = sender.login.iter().all(|login| login.may_report_as(agent));
+            if may_report && let Some(known) = self.agents.lock().0.entry(agent, now_ms) {
+                known.skips.add(skips, now_ms);
+            }
+        }
+    }
+
     /// Notes that a request was accepted with a warning about this agent.
     pub(crate) fn warned(&self, sender: &Sender, agent: &str, warning: &str, now_ms: i64) {
         let may_report = sender.login.iter().all(|login| login.may_report_as(agent));
@@ -240,6 +252,7 @@ impl SenderLog {
         facts.add_writes(&self.unstored.lock(), now_ms);
         for (agent_id, known) in self.agents.lock().0.iter(now_ms) {
             facts.add_requests(agent_id, &known.fates);
+            facts.add_needed_fields(agent_id, &known.skips.fields);
         }
     }
 
@@ -256,6 +269,7 @@ impl SenderLog {
                 .max(super::list::unless_ahead(known.fates.counted_ms, now_ms));
             agent.addresses = known.addresses.recent(now_ms).collect();
             agent.senders = known.senders.recent(now_ms).collect();
+            agent.skipped.clone_from(&known.skips.counts);
             agent.last_warning.clone_from(&known.warning);
             agent.last_refusal = agent.last_refusal.take().max(known.refusal.clone());
         }

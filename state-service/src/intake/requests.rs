@@ -9,7 +9,7 @@ use std::{
 
 use common::{process::time::now_ms, schema::urls::hide_queries};
 use mappings::{
-    CHUNK_ITEMS, Hooks, MappedBody, MessageDigest, MonitorWarning, Speakers, fields::Fields,
+    CHUNK_ITEMS, Hooks, MappedBody, MessageDigest, MonitorWarning, Skips, Speakers, fields::Fields,
     login::Login,
 };
 use parking_lot::Mutex;
@@ -60,8 +60,9 @@ pub(crate) struct Ingested {
     /// Faults of the sender, such as a wrong clock, each with the index of an item.
     pub(crate) warnings: Vec<(usize, MonitorWarning)>,
     pub(crate) speakers: Speakers,
-    /// See [`MappedBody::has_only_messages`].
-    pub(crate) has_only_messages: bool,
+    pub(crate) skips: Skips,
+    /// See [`MappedBody::is_inconclusive`].
+    pub(crate) is_inconclusive: bool,
     /// The agent of the first report that has failed its check.
     pub(crate) refused_agent: Option<String>,
     digest: MessageDigest,
@@ -232,7 +233,10 @@ impl RequestIntake {
             .for_each(|agent| mapped.speakers.add(agent, None));
         ingested.warnings = mapped.warnings;
         ingested.speakers = mapped.speakers;
-        ingested.has_only_messages = mapped.has_only_messages;
+        let skip_warnings = mapped.skips.warnings().map(|warning| (0, warning));
+        ingested.warnings.extend(skip_warnings);
+        ingested.skips = mapped.skips;
+        ingested.is_inconclusive = mapped.is_inconclusive;
         ingested.digest = mapped.digest;
         ingested.refused_agent = refused_agent.flatten();
         Ok((checked, ingested))

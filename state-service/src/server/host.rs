@@ -338,6 +338,7 @@ impl<A: Send + Sync + 'static> Host<A> {
             () = work(instance.query()) => Ok(()),
             () = cluster.peers.watch(&cluster.client, &cluster.query, &cluster.source) => Ok(()),
             () = cluster.watch_forwarding() => Ok(()),
+            () = cluster.tables.watch() => Ok(()),
             ended = instance.ended() => ended,
             () = self.stopping.cancelled() => {
                 // The only instance must answer its clients itself. So finish their requests before it stops.

@@ -139,6 +139,7 @@ async fn prepare(
         shared,
     };
     let app = parts.into_app(Arc::clone(&cluster), layout, Arc::clone(&host.senders))?;
+    cluster.tables.start(app.intake.hooks.tables());
     start_duties(&app, host, tasks);
     if let Some(source) = source {
         let meaning = ForScenario::factory(

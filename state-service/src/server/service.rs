@@ -79,6 +79,7 @@ async fn prepare<S: Service>(
     super::schemas::add_default_subjects(&registry, names, S::VALUE_SCHEMA);
     let (kafka, application) = (&host.settings.kafka, &host.settings.application);
     let commands = registry.encoder(&names.reports, schema::SET_VALUE).await;
+    let tables = sources.tables();
     let source = FoundSources::wait_for(sources, host, &registry).await?;
     let encoder = values.clone();
     let check = signature_check(Arc::clone(&host.keys));
@@ -87,6 +88,7 @@ async fn prepare<S: Service>(
     let launcher = Launcher::new(factory).awaiting_copies(source.is_some());
     let started = host.start(identity, &layout, &registry, dead_letters.clone(), launcher);
     let (instance, cluster) = started.await?;
+    cluster.tables.start(tables);
     if let Some(source) = source {
         let cluster = Arc::clone(&cluster);
         let max_bytes = application.max_record_bytes;

@@ -64,7 +64,7 @@ fn a_backtest_shows_what_a_mapping_makes_of_each_sample() {
     let (code, said) = run(&format!("{args} --json"), b"{\"level\": 3}");
     assert_eq!(code, Some(0));
     expect![[r#"
-        {"file":"samples.json","line":1,"reports":[],"rejected":null,"warnings":[]}
+        {"file":"samples.json","line":1,"reports":[],"rejected":null,"unjudged":[],"warnings":[]}
     "#]]
     .assert_eq(&said);
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use common::schema::{FieldValue, Fields};
+use common::schema::{FieldValue, Fields, text_list};
 use minijinja::{
     Value,
     value::{Enumerator, Object},
@@ -30,7 +30,9 @@ fn template_value(value: &FieldValue) -> Value {
         FieldValue::Integer(number) => Value::from(*number),
         FieldValue::Number(number) => Value::from(*number),
         FieldValue::Boolean(value) => Value::from(*value),
-        text => Value::from(one_line(&text.to_string())),
+        text => Value::from(one_line(
+            &Vec::from_iter(text_list::values_of(&text.to_string())).join(", "),
+        )),
     }
 }
 

@@ -92,6 +92,7 @@ mod tests {
             (StaleVotes, "edge-1"),
             (TroubleMissed, "0"),
             (FewReplicas, ""),
+            (StaleTable, ""),
             (ChannelDown, "smtp"),
             (RecipientsMissing, "0"),
             (Stops, ""),

@@ -11,6 +11,8 @@ use crate::cluster::lag::MAX_LAG_MS;
 
 /// Lost reports are shown for this time.
 const LOSS_SHOWN_MS: i64 = 2 * 60_000;
+/// An agent is blind if its records have lacked a field for this time.
+const BLIND_AFTER_MS: i64 = 5 * 60_000;
 
 /// Something that may keep an alarm from getting through, with the facts that its sentence needs.
 pub(in crate::health) enum Condition<'a> {
@@ -78,6 +80,17 @@ pub(in crate::health) enum Condition<'a> {
     SomeAgentReportsLost {
         agent: NamedAgent<'a>,
         loss: &'a Loss,
+    },
+    /// Records have needed this `field` to be judged, and none has had it.
+    AgentBlind {
+        agent: NamedAgent<'a>,
+        field: &'a str,
+        lasted_ms: i64,
+    },
+    StaleTable {
+        instance: &'a str,
+        file: &'a str,
+        why: &'a str,
     },
     TroubleMissed(&'a MissedTrouble),
     LoginRefused {
@@ -253,6 +266,25 @@ impl Condition<'_> {
                 shown: Shown::while_recent(loss),
                 detail: format!("some reports of agent {} do not count: {}", agent.id, loss.reason),
             },
+            Self::AgentBlind { agent, field, lasted_ms } => Row {
+                reason: ProblemReason::ReportsLost,
+                level: Level::Warning,
+                shown: Shown::After {
+                    wait_ms: BLIND_AFTER_MS,
+                    lasted_ms: *lasted_ms,
+                },
+                detail: format!(
+                    "agent {} may be blind: its records are skipped, because they lack the field {field}. If that was renamed, correct the \
+                     mapping. If such records are harmless, skip them with `is not defined`",
+                    agent.id
+                ),
+            },
+            Self::StaleTable { instance, file, why } => Row {
+                reason: ProblemReason::StaleTable,
+                level: Level::Warning,
+                shown: Shown::WhileItLasts,
+                detail: format!("instance {instance} cannot use the new {file}: {why}"),
+            },
             Self::TroubleMissed(missed) => Row {
                 reason: ProblemReason::TroubleMissed,
                 level: Level::Warning,
@@ -314,9 +346,9 @@ impl Condition<'_> {
     fn agent_id(&self) -> Option<&str> {
         match self {
             Self::StaleVotes { agent_id, .. } => Some(agent_id),
-            Self::AgentReportsLost { agent, .. } | Self::SomeAgentReportsLost { agent, .. } => {
-                agent.is_known.then_some(agent.id)
-            }
+            Self::AgentReportsLost { agent, .. }
+            | Self::SomeAgentReportsLost { agent, .. }
+            | Self::AgentBlind { agent, .. } => agent.is_known.then_some(agent.id),
             _ => None,
         }
     }

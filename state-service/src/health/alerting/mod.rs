@@ -18,6 +18,7 @@ use voting::{
 use super::{
     list::{Agent, Fault},
     roster::{Roster, RosterEntry},
+    skips::NeededFields,
 };
 use crate::cluster::source::{SourceProblem, SourceProblemKind};
 
@@ -52,6 +53,9 @@ pub(super) struct AlertingFacts {
     roster: Roster,
     /// The last loss of each agent.
     losses: BTreeMap<String, Loss>,
+    /// For each agent that has a mapping.
+    #[serde(default)]
+    needed_fields: BTreeMap<String, NeededFields>,
     /// For each agent: the number of alarms that it votes for.
     votes_in_alarms: BTreeMap<String, u64>,
     missed: Option<MissedTrouble>,
@@ -166,6 +170,14 @@ impl AlertingFacts {
         }
     }
 
+    /// Takes which fields an agent's records have had or lacked.
+    pub(super) fn add_needed_fields(&mut self, agent_id: &str, fields: &NeededFields) {
+        if !fields.is_empty() {
+            let own = self.needed_fields.entry(agent_id.to_owned()).or_default();
+            own.merge(fields.clone());
+        }
+    }
+
     /// Takes what has become of an agent's reports, and its pace if it is steady.
     pub(super) fn add_reports(
         &mut self,
@@ -247,6 +259,9 @@ impl AlertingFacts {
         for (agent_id, loss) in other.losses {
             self.add_loss(agent_id, loss);
         }
+        for (agent_id, fields) in &other.needed_fields {
+            self.add_needed_fields(agent_id, fields);
+        }
         self.add_votes_in_alarms(&other.votes_in_alarms);
         self.add_missed(other.missed);
         self.add_lost_voters(other.lost_voters);
@@ -270,6 +285,7 @@ impl AlertingFacts {
         }
         conditions.extend(self.stale_votes(&silent));
         conditions.extend(self.losses_of_agents(&voters, &roster, application));
+        conditions.extend(self.blind_agents(&voters, application));
         conditions.extend(losses::refused_login(&self.heard, application));
         conditions.extend(self.missed.as_ref().map(Condition::TroubleMissed));
 
@@ -328,6 +344,26 @@ impl AlertingFacts {
             let alarms = *self.votes_in_alarms.get(agent_id)?;
             Some(Condition::StaleVotes { agent_id, alarms })
         })
+    }
+
+    fn blind_agents(&self, voters: &Voters, application: &Application<'_>) -> Vec<Condition<'_>> {
+        let counting = self
+            .needed_fields
+            .iter()
+            .filter(|(id, _)| !application.is_muted(id));
+        let blind = counting.filter_map(|(id, fields)| {
+            let (field, lasted_ms) = fields.longest_absence(application.now_ms)?;
+            let agent = NamedAgent {
+                id,
+                is_known: voters.contains(id),
+            };
+            Some(Condition::AgentBlind {
+                agent,
+                field,
+                lasted_ms,
+            })
+        });
+        blind.collect()
     }
 
     /// The losses that are not fixed. A muted agent has none.

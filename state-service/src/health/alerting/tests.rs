@@ -27,6 +27,8 @@ struct World {
     unknown_senders: Vec<Fault>,
     started: i64,
     has_logs: bool,
+    /// Of agent `a`.
+    needed_fields: NeededFields,
 }
 
 fn agent(id: &str, fields: &serde_json::Value) -> Agent {
@@ -104,6 +106,7 @@ impl World {
         }
         facts.add_requests("a", &self.requests);
         facts.add_votes_in_alarms(&self.votes_in_alarms);
+        facts.add_needed_fields("a", &self.needed_fields);
         facts.has_logs = self.has_logs;
         let flags = Vec::from_iter(self.flags.iter().map(|flag| flag[2..].to_owned()));
         let rules =
@@ -469,4 +472,20 @@ fn a_disk_is_almost_full_below_a_tenth_and_five_gib() {
             "{free_mib} MiB free, {used_mib} used"
         );
     }
+}
+
+#[test]
+fn an_agent_is_blind_when_its_records_have_lacked_a_field_for_five_minutes() {
+    let mut world = World::default();
+    world.count("a b", 0);
+    world.needed_fields.note_absent("level", 10 * SECOND);
+    assert_eq!(world.problems(300), []);
+    let problem = world.status(311).problems.remove(0);
+    assert_eq!(
+        (problem.reason, problem.agent_id.as_deref()),
+        (ReportsLost, Some("a"))
+    );
+    assert!(problem.detail.contains("lack the field level") && !problem.blocks_alarms);
+    world.mute("a");
+    assert!(!world.problems(312).contains(&(ReportsLost, false)));
 }

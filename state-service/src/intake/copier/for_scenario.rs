@@ -6,7 +6,7 @@ use common::{
     kafka::{native::last_header, partitioner::partition_of, signature},
     process::time::now_ms,
 };
-use mappings::MonitorWarning;
+use mappings::{MonitorWarning, TopicSenders};
 use rdkafka::{
     Message as _,
     message::{Header, OwnedHeaders},
@@ -32,6 +32,8 @@ pub(crate) struct ForScenario {
     /// Number of partitions of the application's state.
     partitions: u32,
     reader: SourceReader,
+    /// Looks at records before they are copied, so that `reader` counts each once.
+    previewer: SourceReader,
     /// For each topic, when its last record was written, in ms since 1970.
     written_ms: Vec<i64>,
 }
@@ -42,7 +44,7 @@ impl Meaning for ForScenario {
         original: &Original<'_>,
         history: Option<&History>,
     ) -> anyhow::Result<Copies> {
-        let mut admitted = self.admit(original)?;
+        let mut admitted = admit(&self.admission, &mut self.reader, original)?;
         self.written_ms[original.source] = original.time.best_ms(None);
         if let Some(history) = history {
             admitted
@@ -63,17 +65,20 @@ impl Meaning for ForScenario {
         })
     }
 
-    /// A sensor is alive while it writes records, even if none of them is a finding.
+    /// A sensor is alive while it writes records that can be judged, even if none of them is a finding.
     fn note_commit(&mut self) {
+        let sender = Sender::default();
         for (source, written_ms) in self.written_ms.iter().enumerate() {
-            let speakers = self.reader.take_speakers(source);
-            self.senders
-                .heard(&Sender::default(), speakers, *written_ms);
+            let TopicSenders { speakers, skips } = self.reader.take_senders(source);
+            self.previewer.take_senders(source);
+            self.senders.heard(&sender, speakers, *written_ms);
+            self.senders.skipped(&sender, &skips, now_ms());
+            skips.warnings().for_each(|warning| self.warn(&warning));
         }
     }
 
     fn own_time_ms(&mut self, original: &Original<'_>) -> Option<i64> {
-        let observed_at_ms = self.admit(original).ok()?.reports.first()?.observed_at_ms;
+        let observed_at_ms = self.preview(original).ok()?.reports.first()?.observed_at_ms;
         // A report in JSON that names no time has got the one that we have estimated.
         Some(observed_at_ms).filter(|at_ms| *at_ms != original.time.best_ms(None))
     }
@@ -87,7 +92,7 @@ impl Meaning for ForScenario {
         original: &Original<'_>,
         history: &mut History,
     ) -> anyhow::Result<()> {
-        for report in self.admit(original)?.reports {
+        for report in self.preview(original)?.reports {
             history.add(original.place(), &report);
         }
         Ok(())
@@ -109,20 +114,14 @@ impl ForScenario {
                 senders: Arc::clone(&senders),
                 partitions,
                 reader: SourceReader::new(Arc::clone(&sources)),
+                previewer: SourceReader::new(Arc::clone(&sources)),
                 written_ms: vec![0; sources.all().len()],
             })
         })
     }
 
-    fn admit(&mut self, original: &Original<'_>) -> anyhow::Result<AdmittedRecord> {
-        let Some(record) = original.as_foreign() else {
-            return Ok(AdmittedRecord::default());
-        };
-        let timing = self.admission.event_timing();
-        let content = self.reader.read(original.source, &record, timing);
-        content.admit_each(&record, original.message.offset(), |report, origin| {
-            self.admission.admit(report, origin)
-        })
+    fn preview(&mut self, original: &Original<'_>) -> anyhow::Result<AdmittedRecord> {
+        admit(&self.admission, &mut self.previewer, original)
     }
 
     fn warn(&self, warning: &MonitorWarning) {
@@ -149,4 +148,18 @@ impl ForScenario {
             headers: with_original_time(headers, written_ms),
         }
     }
+}
+
+fn admit(
+    admission: &Admission,
+    reader: &mut SourceReader,
+    original: &Original<'_>,
+) -> anyhow::Result<AdmittedRecord> {
+    let Some(record) = original.as_foreign() else {
+        return Ok(AdmittedRecord::default());
+    };
+    let content = reader.read(original.source, &record, admission.event_timing());
+    content.admit_each(&record, original.message.offset(), |report, origin| {
+        admission.admit(report, origin)
+    })
 }

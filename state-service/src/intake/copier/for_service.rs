@@ -56,6 +56,14 @@ impl Meaning for ForService {
         }
         Ok(copies)
     }
+
+    /// A service has no list of agents, so only its log shows what was skipped.
+    fn note_commit(&mut self) {
+        for source in 0..self.reader.sources().all().len() {
+            let skips = self.reader.take_senders(source).skips;
+            skips.warnings().for_each(|warning| log_warning(&warning));
+        }
+    }
 }
 
 impl ForService {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use engine::scenario::{ForeignRecord, Scenario};
-use mappings::{HookOptions, Hooks, Mapping, fields::Fields};
+use mappings::{HookOptions, Hooks, Mapping, TableFiles, fields::Fields};
 
 mod admitted;
 mod json_schemas;
@@ -114,6 +114,10 @@ impl Sources {
 
     pub(crate) fn topics(&self) -> Vec<String> {
         self.all.iter().map(|one| one.topic.clone()).collect()
+    }
+
+    pub(crate) fn tables(&self) -> TableFiles {
+        self.hooks.tables()
     }
 
     pub(crate) fn mappings(&self) -> impl Iterator<Item = &Mapping> {

@@ -8,7 +8,7 @@ use engine::{
     service::{Reason, Rejected},
 };
 use mappings::{
-    EventTiming, HookBody, HookRequest, Hooks, Mapping, MonitorWarning, SkipCache, Speakers,
+    EventTiming, HookBody, HookRequest, Hooks, Mapping, MonitorWarning, SkipCache, TopicSenders,
     fields::Fields,
 };
 use voting::scenario::Payload;
@@ -66,9 +66,9 @@ impl SourceReader {
         &self.sources
     }
 
-    /// The agents whose records a topic's mapping has understood since the last call, even if it has skipped them.
-    pub(crate) fn take_speakers(&mut self, source: usize) -> Speakers {
-        take(&mut self.caches[source]).speakers
+    /// What the records of a topic have said about their senders since the last call, even if they were skipped.
+    pub(crate) fn take_senders(&mut self, source: usize) -> TopicSenders {
+        take(&mut self.caches[source]).senders
     }
 
     /// `source` is the index of the record's topic.
@@ -189,8 +189,9 @@ fn by_mapping<'r>(
     let body = HookBody::Text(text);
     let mapped = hooks.reports(mapping, body, request, &mut on_report);
     for agent in mapped.speakers.0.keys() {
-        cache.speakers.add(agent, None);
+        cache.senders.speakers.add(agent, None);
     }
+    cache.senders.skips.merge(mapped.skips);
     let warnings = mapped.warnings.into_iter();
     content.warnings.extend(warnings.map(|(_, one)| one));
     Ok(content)

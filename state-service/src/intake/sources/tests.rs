@@ -143,14 +143,14 @@ fn a_skipped_record_shows_that_its_agent_is_alive() {
     let mut reader = reader(&format!("agent = '/sensor'\n{IDS}"));
     let flow = json!({"type": "flow", "sensor": "ids-1"});
     assert!(found(&mut reader, &flow).is_empty());
-    reader.take_speakers(0);
+    reader.take_senders(0);
     assert!(found(&mut reader, &flow).is_empty());
     let without_agent = json!({"type": "alert", "to": "10.0.0.1"});
     assert_eq!(
         found(&mut reader, &without_agent),
         ["mapping sensor: no agent at /sensor"]
     );
-    let speakers = reader.take_speakers(0).0;
+    let speakers = reader.take_senders(0).speakers.0;
     assert_eq!(Vec::from_iter(speakers.into_keys()), ["ids-1"]);
 }
 

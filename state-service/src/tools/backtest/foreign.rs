@@ -1,11 +1,11 @@
 //! Turns the records of source topics into reports as the service does, but without it.
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use anyhow::{Result, anyhow};
 use common::process::text::printable;
 use engine::scenario::{ForeignRecord, Scenario};
-use mappings::{EventTiming, Hooks};
+use mappings::{EventTiming, Hooks, Skips};
 use serde::Serialize;
 
 use super::ReplayFactory;
@@ -21,6 +21,9 @@ pub(super) struct RecordCounts {
     records: u64,
     reports: u64,
     skipped: u64,
+    /// The number of those that the mapping could not judge, for each cause.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    unjudged: BTreeMap<String, u64>,
     pub(super) rejected: u64,
     /// Why the first of these was rejected.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -32,6 +35,12 @@ impl RecordCounts {
         Self {
             name: name.to_owned(),
             ..Self::default()
+        }
+    }
+
+    pub(super) fn add_skips(&mut self, skips: &Skips) {
+        for (cause, count) in skips.counts() {
+            *self.unjudged.entry(cause.to_string()).or_default() += count;
         }
     }
 
@@ -56,7 +65,15 @@ impl fmt::Display for RecordCounts {
             self.skipped,
             self.rejected,
             self.reports
-        )
+        )?;
+        let mut causes = self.unjudged.iter();
+        causes.try_for_each(|(cause, count)| {
+            write!(
+                f,
+                "\nwarning: skipped, but not known to be harmless: {count} ({})",
+                printable(cause)
+            )
+        })
     }
 }
 

@@ -14,7 +14,7 @@ use engine::scenario::{ForeignRecord, Scenario};
 use indicatif::ProgressBar;
 use itertools::Itertools as _;
 use mappings::{
-    Hooks, Mapping,
+    Hooks, Mapping, Skips,
     split::{
         chunks::{CHUNK_BYTES, Chunk, Chunks, count_lines},
         values::BatchValues,
@@ -62,7 +62,7 @@ pub(super) fn show<'f, S: Scenario>(
         foreign: ForeignReader::new(factory, &[setting], hooks)?,
         mapping,
         is_for_json,
-        unseen: mapping.paths.names(),
+        unseen: mapping.field_names.iter().map(String::as_str).collect(),
     };
     let mut rejected = 0;
     for path in files {
@@ -107,7 +107,9 @@ impl<S: Scenario> SampleReader<'_, S> {
             let record = ForeignRecord::new(&self.mapping.name, &chunk.text[place], now_ms());
             let read = self.foreign.read(0, &record, 0)?;
             counts.add(&read);
-            self.show_record((&counts.name, line), record.value, &read)?;
+            let skips = self.foreign.reader.take_senders(0).skips;
+            counts.add_skips(&skips);
+            self.show_record((&counts.name, line), record.value, &read, &skips)?;
         }
         Ok(())
     }
@@ -117,13 +119,15 @@ impl<S: Scenario> SampleReader<'_, S> {
         (file, line): (&str, u64),
         value: &[u8],
         read: &AdmittedRecord,
+        skips: &Skips,
     ) -> Result<()> {
         let reports = read.reports.iter().map(|report| self.fields_of(report));
         let reports: Vec<_> = reports.collect::<Result<_>>()?;
         let rejected = read.rejected.as_ref().map(|why| &why.detail);
         let warnings = Vec::from_iter(read.warnings.iter().map(ToString::to_string));
+        let unjudged = Vec::from_iter(skips.counts().map(|(cause, _)| cause.to_string()));
         if self.is_for_json {
-            let all = json!({"file": file, "line": line, "reports": reports, "rejected": rejected, "warnings": warnings});
+            let all = json!({"file": file, "line": line, "reports": reports, "rejected": rejected, "unjudged": unjudged, "warnings": warnings});
             output::say(all.to_string());
             return Ok(());
         }
@@ -132,6 +136,11 @@ impl<S: Scenario> SampleReader<'_, S> {
             format!("{} UTC {}", time(report.observed_at_ms), json!(fields))
         }));
         results.extend(rejected.map(|why| format!("rejected: {why}")));
+        results.extend(
+            unjudged
+                .iter()
+                .map(|cause| format!("cannot be judged, {cause}: {}", self.skipped(value))),
+        );
         if results.is_empty() {
             results.push(self.skipped(value));
         }

@@ -90,6 +90,7 @@ impl<S: Scenario> SourceReplay<'_, S> {
                 pace.keep(records);
             }
         }
+        counts.add_skips(&self.foreign.reader.take_senders(source).skips);
         Ok(counts)
     }
 

@@ -108,7 +108,10 @@ impl LogReader<'_> {
             position = line.position;
             let (outcome, detail) = self.outcome(&line.vote, request.arrived_ms);
             let unnamed = (detail == UNNAMED_SITE).then(|| &*self.unnamed_sites[file]);
-            lines.count(outcome, place, unnamed.unwrap_or(detail));
+            match &line.vote {
+                Err(NoVote::Unjudged(cause)) => lines.count(outcome, place, &cause.to_string()),
+                _ => lines.count(outcome, place, unnamed.unwrap_or(detail)),
+            }
             let mapped = line.mapping.map(|mapping| lines.mapped_by(mapping));
             if let (Outcome::Counted | Outcome::Request, Ok(vote), Some(mapped)) =
                 (outcome, &line.vote, mapped)
@@ -140,6 +143,7 @@ impl LogReader<'_> {
             Err(NoVote::Message) => (Outcome::Message, ""),
             Err(NoVote::Ignored(rule)) => (Outcome::Ignored, rule),
             Err(NoVote::OtherSite(site)) => (Outcome::OtherSite, site),
+            Err(NoVote::Unjudged(_)) => (Outcome::NotUnderstood, ""),
             Err(NoVote::Unclear(why) | NoVote::Refused(why)) => (
                 Outcome::NotUnderstood,
                 why.trim_start_matches("not understood: "),
