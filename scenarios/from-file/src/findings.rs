@@ -11,6 +11,7 @@ use engine::{
     schema::{
         Verdict as _,
         number::{label, without_noise},
+        text_list,
         urls::hide_queries,
     },
 };
@@ -211,10 +212,12 @@ impl Total {
             Measure::Sensors => {}
             Measure::Sum(field) => self.amount += finding.number(field).unwrap_or_default(),
             Measure::Distinct(field) => {
-                let value = finding.value_as_text(field);
-                if let Some(value) = value.filter(|value| !self.values.contains(&**value)) {
-                    self.values.insert(value.into_owned());
-                    self.amount += 1.0;
+                let text = finding.value_as_text(field);
+                for value in text.iter().flat_map(|text| text_list::values_of(text)) {
+                    if !self.values.contains(&*value) {
+                        self.values.insert(value.into_owned());
+                        self.amount += 1.0;
+                    }
                 }
             }
         }
