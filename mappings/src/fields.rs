@@ -78,13 +78,13 @@ impl<'j> Fields<'j> {
         is_missing
     }
 
-    /// [Hides](hide_queries) the queries of URLs in all fields but the `kept` ones.
+    /// [Hides](urls::hide_queries) the queries of URLs in all fields but the `kept` ones.
     pub fn hide_queries(&mut self, kept: &[&str]) {
         let fields = self
             .0
             .iter_mut()
             .filter(|(name, _)| !kept.contains(&&**name));
-        fields.for_each(|(_, value)| hide_queries(value));
+        fields.for_each(|(_, value)| change_texts(value, urls::hide_queries));
     }
 
     /// Moves the fields with these names into a `T`, if there are any and none needs a conversion. That is much faster than
@@ -177,16 +177,18 @@ impl<'j> Visitor<'j> for PlainObject {
     }
 }
 
-/// Replaces the query of each URL in the texts of a value by its hash.
-pub fn hide_queries(value: &mut Value) {
+/// Applies `change`, which borrows a text that stays as it is, to all texts in a value.
+pub fn change_texts(value: &mut Value, change: fn(&str) -> Cow<'_, str>) {
     match value {
         Value::String(text) => {
-            if let Cow::Owned(hidden) = urls::hide_queries(text) {
-                *text = hidden;
+            if let Cow::Owned(changed) = change(text) {
+                *text = changed;
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(hide_queries),
-        Value::Object(fields) => fields.values_mut().for_each(hide_queries),
+        Value::Array(items) => items.iter_mut().for_each(|item| change_texts(item, change)),
+        Value::Object(fields) => fields
+            .values_mut()
+            .for_each(|field| change_texts(field, change)),
         _ => {}
     }
 }

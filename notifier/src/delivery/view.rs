@@ -5,7 +5,7 @@ use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 use common::schema::{
     Basis, Evidence, ObjectState, PER_SECOND, Severity,
     number::{label, readable},
-    urls::{has_query, hide_queries},
+    urls::{has_query, hide_queries, without_secrets},
     with_unit,
 };
 use itertools::Itertools as _;
@@ -614,7 +614,7 @@ fn evidence(evidence: &Evidence, amount: impl Fn(f64) -> String) -> Option<Strin
     let kind = evidence
         .kind
         .as_deref()
-        .map(|kind| one_line(&hide_queries(kind)));
+        .map(|kind| one_line(&without_secrets(kind)));
     let rate = evidence.measured().map(amount);
     let parts = [kind, rate].into_iter().flatten().join(" ");
     (!parts.is_empty()).then_some(parts)

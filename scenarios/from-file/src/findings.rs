@@ -12,7 +12,7 @@ use engine::{
         Verdict as _,
         number::{label, without_noise},
         text_list,
-        urls::hide_queries,
+        urls::without_secrets,
     },
 };
 use itertools::Itertools as _;
@@ -268,7 +268,7 @@ impl<'c> Totals<'c> {
         let list = total
             .values
             .iter()
-            .map(|value| hide_queries(value))
+            .map(|value| without_secrets(value))
             .join(", ");
         (1..=MAX_LIST_BYTES)
             .contains(&list.len())

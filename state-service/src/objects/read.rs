@@ -185,7 +185,7 @@ impl ObjectService {
                 events.retain(|event| check.is_open || event.valid_until_ms > now_ms());
                 view.checks.push(CheckView {
                     check_id: (!check.id.is_empty())
-                        .then(|| urls::hide_queries(&check.id).into_owned()),
+                        .then(|| urls::without_secrets(&check.id).into_owned()),
                     open: check.is_open,
                     began_at_ms: fields.began_at_ms,
                     valid_until_ms: check
@@ -217,7 +217,7 @@ impl ObjectService {
             None => writer.read(datum).map_err(ObjectError::internal)?,
         };
         // An agent that writes to Kafka can send whole URLs.
-        fields::hide_queries(&mut report);
+        fields::change_texts(&mut report, urls::without_secrets);
         // Releases without checks have stored reports without validating these fields.
         let check = self
             .scenario

@@ -1,7 +1,7 @@
 //! Processes reports about checks. An agent can run several checks of one object, such as `disk` and `http`, and its vote
 //! is the most serious of them. A check can also count events, and vote for trouble when there are enough.
 
-use common::schema::{Cause, CheckFields, events::EventSummary, urls::hide_queries};
+use common::schema::{Cause, CheckFields, events::EventSummary, urls::without_secrets};
 use streams::task::{
     objects::Entry,
     processor::{Reason, Rejected},
@@ -199,7 +199,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
                 .scenario
                 .measurement(report.decoded)
                 .kind
-                .map(|kind| hide_queries(kind).into_owned()),
+                .map(|kind| without_secrets(kind).into_owned()),
             observed_at_ms: at_ms,
             sequence: report.opinion.sequence,
             valid_until_ms: until_ms.min(at_ms.saturating_add(self.lifetimes.max_validity_ms)),

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use common::{
     avro::{Schema, wire},
-    schema::{Evidence, number::split_rate, urls::hide_queries},
+    schema::{Evidence, number::split_rate, urls::without_secrets},
 };
 
 use crate::{
@@ -37,7 +37,7 @@ pub(crate) fn raise(evidence: &mut Option<Box<Evidence>>, measured: Measurement<
     {
         return;
     }
-    let kind = measured.kind.map(hide_queries);
+    let kind = measured.kind.map(without_secrets);
     let kind = kind
         .as_deref()
         .map(|kind| &kind[..kind.floor_char_boundary(MAX_KIND_BYTES)]);
@@ -54,7 +54,7 @@ pub(crate) struct KindTally(BTreeMap<String, (usize, Option<i64>)>);
 
 impl KindTally {
     pub(crate) fn add(&mut self, measured: Measurement<'_>) {
-        let Some(kind) = measured.kind.map(hide_queries) else {
+        let Some(kind) = measured.kind.map(without_secrets) else {
             return;
         };
         let kind = &kind[..kind.floor_char_boundary(MAX_KIND_BYTES)];

@@ -70,7 +70,7 @@ impl Routine {
             |measured, _| {
                 kind = kind.take().or(measured
                     .kind
-                    .map(|kind| common::schema::urls::hide_queries(kind).into_owned()));
+                    .map(|kind| common::schema::urls::without_secrets(kind).into_owned()));
             },
         );
         Ok(Some(Self {

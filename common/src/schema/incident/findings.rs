@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     avro::put,
-    schema::{Severity, urls::hide_queries},
+    schema::{Severity, urls::without_secrets},
 };
 
 /// Maximum number of findings that an incident keeps.
@@ -146,7 +146,7 @@ impl IncidentDetails {
         severity_of: SeverityOf,
     ) -> FindingNews {
         let agent_id = shortened(reported.agent_id);
-        let kind = reported.kind.map(hide_queries);
+        let kind = reported.kind.map(without_secrets);
         let kind = kind.as_deref().map(shortened);
         let rate = reported.rate.filter(|rate| rate.is_finite());
         let known = self.findings.iter_mut().find(|known| {

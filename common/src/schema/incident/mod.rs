@@ -189,7 +189,7 @@ impl Incident {
             return;
         }
         let (rate, exact_rate) = split_rate(rate);
-        let kind = kind.map(super::urls::hide_queries);
+        let kind = kind.map(super::urls::without_secrets);
         let kind = kind.as_deref().map(shortened);
         match &mut self.peak {
             Some(peak) if peak.kind.as_deref() == kind => {

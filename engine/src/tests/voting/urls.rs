@@ -54,6 +54,23 @@ fn two_queries_are_two_objects_and_neither_is_published() {
 }
 
 #[test]
+fn the_secrets_in_an_error_text_are_not_published() {
+    let mut driver = driver(majority::Rules::default());
+    for agent in ["a", "b"] {
+        let report = SiteAttackReport {
+            attack_kind: Some("no answer at /up?key=secret from http://ann:secret@shop".into()),
+            ..report(agent, UnderAttack, driver.now_ms(), 1)
+        };
+        driver.report(&report.object_id, &report);
+    }
+    let published = format!("{:?}", (driver.transitions(), driver.incident_events()));
+    assert!(
+        published.contains("from http://shop") && !published.contains("secret"),
+        "{published}"
+    );
+}
+
+#[test]
 fn new_reports_pass_a_stored_url_with_a_query() {
     let mut driver = upgraded();
     vote(&mut driver, URL, "b");
