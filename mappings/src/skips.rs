@@ -2,8 +2,6 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-use crate::read::warning::{MonitorWarning, WarningCause};
-
 /// Maximum number of agents in one count.
 const MAX_AGENTS: usize = 100;
 
@@ -112,19 +110,6 @@ impl Skips {
     pub fn counts(&self) -> impl Iterator<Item = (&SkipCause, u64)> {
         let all = self.0.values().flat_map(|skips| &skips.counts);
         all.map(|(cause, count)| (cause, *count))
-    }
-
-    /// A warning for each agent whose items have lacked a field.
-    pub fn warnings(&self) -> impl Iterator<Item = MonitorWarning> {
-        self.0
-            .iter()
-            .filter_map(|(agent, skips)| match skips.counts.keys().next()? {
-                SkipCause::FieldAbsent(path) => Some(MonitorWarning {
-                    agent: agent.clone(),
-                    cause: WarningCause::Unjudged(Arc::clone(path)),
-                }),
-                _ => None,
-            })
     }
 
     fn entry(&mut self, agent: &str, fields: &DecidingFields) -> Option<&mut AgentSkips> {

@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 use super::{
     AlertRule, EventRule, FieldRule, ItemFormat, ItemShape, Kind, Mapping, ServerMessages,
     SkipRule, SlotRule, VerdictRule,
-    expression::fingerprint,
+    expression::{TableUse, fingerprint},
     line::LinePatterns,
     selectors::{Selectors, as_list},
     tables::{self, TableFiles},
@@ -98,12 +98,8 @@ pub(super) fn parse(
     folder: &Path,
     files: &TableFiles,
 ) -> Result<Mapping, String> {
-    check_misplaced_keys(text)?;
-    let mut file: MappingFile = parse_toml(text)?;
-    file.check_rivals()?;
-    file.check_variables()?;
-    let inputs = file.selectors().flat_map(Selectors::inputs);
-    let table_uses = Vec::from_iter(inputs.flat_map(|inputs| inputs.tables.clone()));
+    let mut file = MappingFile::checked(text)?;
+    let table_uses = file.table_uses();
     Ok(Mapping {
         name: name.to_owned(),
         fingerprint: fingerprint(text),
@@ -137,6 +133,19 @@ pub(super) fn parse(
 }
 
 impl MappingFile {
+    fn checked(text: &str) -> Result<Self, String> {
+        check_misplaced_keys(text)?;
+        let file: Self = parse_toml(text)?;
+        file.check_rivals()?;
+        file.check_variables()?;
+        Ok(file)
+    }
+
+    fn table_uses(&self) -> Vec<TableUse> {
+        let inputs = self.selectors().flat_map(Selectors::inputs);
+        inputs.flat_map(|inputs| inputs.tables.clone()).collect()
+    }
+
     /// The keys that are read before the object is known.
     fn selectors_before_object(&self) -> impl Iterator<Item = &Selectors> {
         let keys = [

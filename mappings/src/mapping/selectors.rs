@@ -9,10 +9,9 @@ use serde_json::Value;
 
 use super::{
     Mapping,
-    expression::{Effect, Expression, Gap, Inputs, Purpose, Scope, is_missing},
+    expression::{Effect, Expression, Gap, Inputs, Purpose, Scope, is_missing, shown},
 };
 use crate::{
-    read::texts::shortened,
     skips::DecidingFields,
     split::document::{Node, NodeRef},
     times,
@@ -145,7 +144,10 @@ impl Selector {
         let text = written.as_str().unwrap_or_default();
         let formula = text.trim().strip_prefix("{{");
         let expression = match formula.and_then(|formula| formula.strip_suffix("}}")) {
-            Some(formula) => Expression::parse(formula)?,
+            Some(formula) => Expression::parse(formula).map_err(|why| match formula.contains("{{") {
+                true => "write one expression, and join its parts with ~, as in {{ item.name ~ ' on ' ~ item.host }}".to_owned(),
+                false => why,
+            })?,
             None if text.starts_with('/') => Expression::of_pointer(parts_of_pointer(text)),
             None => return Err(how_to_write(written)),
         };
@@ -224,6 +226,12 @@ fn parts_of_pointer(pointer: &str) -> Vec<String> {
 }
 
 fn how_to_write(written: &Value) -> String {
+    if let Some(formula) = written
+        .as_str()
+        .filter(|text| text.contains("item.") && !text.contains("{{"))
+    {
+        return format!("put an expression in braces: \"{{{{ {formula} }}}}\"");
+    }
     let constant = match written {
         Value::String(text) if !text.contains("{{") => format!("'{text}'"),
         Value::Number(_) | Value::Bool(_) => written.to_string(),
@@ -307,10 +315,7 @@ impl Selectors {
     }
 
     fn no_text(&self, value: &Value) -> String {
-        format!(
-            "{} at {self} is not a single value",
-            shortened(&value.to_string(), 60)
-        )
+        format!("{} at {self} is not a single value", shown(value))
     }
 
     pub(crate) fn find(&self, item: &BodyItem<'_>) -> Result<Option<Value>, String> {
@@ -465,15 +470,15 @@ impl Selectors {
         let Some(text) = self.text(item)? else {
             return Ok(None);
         };
-        let text = shortened(&text, 100);
-        match times::parse(text, item.context.arrived_ms) {
+        match times::parse(&text, item.context.arrived_ms) {
             Some(at_ms) if times::PLAUSIBLE_MS.contains(&at_ms) || is_special(at_ms) => {
                 Ok(Some(at_ms))
             }
             Some(_) => Err(format!(
-                "{text:?} at {self} is not between the years 1980 and 2200"
+                "{} at {self} is not between the years 1980 and 2200",
+                shown(&*text)
             )),
-            None => Err(format!("{text:?} at {self} is not a time")),
+            None => Err(format!("{} at {self} is not a time", shown(&*text))),
         }
     }
 

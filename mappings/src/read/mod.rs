@@ -2,12 +2,14 @@
 
 use std::borrow::Cow;
 
+use common::schema::urls::without_logins;
+
 use self::{
     expiry::AlertMemory,
     repeats::RepeatMemory,
     request::{HookRequest, LogSettings},
     senders::SenderMemory,
-    texts::{MAX_TEXT_BYTES, check_id, convert, shortened, without_logins},
+    texts::{MAX_TEXT_BYTES, check_id, convert, shortened},
     vote::{NoVote, Slot, Vote},
     warning::WarningCause,
 };
@@ -30,7 +32,7 @@ pub(super) mod repeats;
 pub(super) mod request;
 pub(super) mod senders;
 mod sites;
-pub(super) mod texts;
+mod texts;
 pub(super) mod vote;
 pub(super) mod warning;
 

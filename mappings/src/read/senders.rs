@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use common::process::recent::RecentNames;
+use common::{process::recent::RecentNames, schema::urls::without_logins};
 use parking_lot::Mutex;
 
 use super::{
     busy_clients::{BusyClients, SenderLoad},
     events::is_long_connection,
     request::HookRequest,
-    texts::{MAX_TEXT_BYTES, shortened, without_logins},
+    texts::{MAX_TEXT_BYTES, shortened},
     vote::{Event, NoVote, Vote},
     warning::{USUAL_DELAY_MS, WarningCause},
 };

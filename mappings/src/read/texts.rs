@@ -1,8 +1,6 @@
 //! Makes the texts of an item fit for a report: short, and without secrets.
 
-use std::borrow::Cow;
-
-use common::schema::text_list;
+use common::schema::{text_list, urls::without_logins};
 use serde_json::Value;
 
 use crate::mapping::{
@@ -17,7 +15,7 @@ const MAX_LINE_BYTES: usize = 200;
 /// Maximum length of a report's `check_id`, in bytes.
 const MAX_CHECK_ID_BYTES: usize = 200;
 
-pub(crate) fn shortened(text: &str, max_bytes: usize) -> &str {
+pub(super) fn shortened(text: &str, max_bytes: usize) -> &str {
     &text[..text.floor_char_boundary(max_bytes)]
 }
 
@@ -29,23 +27,6 @@ pub(super) fn check_id(name: &str) -> String {
     }
     let end = fingerprint(&name);
     name[..name.floor_char_boundary(MAX_CHECK_ID_BYTES - end.len())].to_owned() + &end
-}
-
-/// Removes `user:password@` from each URL in a text.
-pub(super) fn without_logins(text: &str) -> Cow<'_, str> {
-    if !text.contains('@') {
-        return text.into();
-    }
-    let mut parts = text.split("://");
-    let mut clean = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let authority = part
-            .split(|c: char| "/?#".contains(c) || c.is_whitespace())
-            .next();
-        let login = authority.and_then(|authority| authority.rfind('@'));
-        clean.extend(["://", &part[login.map_or(0, |at| at + 1)..]]);
-    }
-    clean.into()
 }
 
 /// Converts a value for a field of this Avro type. Only a text field can have several values, and it has none for an empty list.

@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use common::schema::urls::hide_queries;
 
-use crate::skips::SkipCause;
+use crate::skips::{SkipCause, Skips};
 
 /// A longer delay of events causes a warning, because its reason may be a wrong clock; in ms.
 pub(super) const USUAL_DELAY_MS: i64 = 15 * 60_000;
@@ -50,6 +50,19 @@ pub(crate) enum WarningCause {
 }
 
 impl MonitorWarning {
+    /// One for each agent whose items were skipped because they lack a field.
+    pub fn about(skips: &Skips) -> impl Iterator<Item = Self> {
+        skips
+            .iter()
+            .filter_map(|(agent, skips)| match skips.counts.keys().next()? {
+                SkipCause::FieldAbsent(path) => Some(Self {
+                    agent: agent.to_owned(),
+                    cause: WarningCause::Unjudged(Arc::clone(path)),
+                }),
+                _ => None,
+            })
+    }
+
     /// Equal for warnings that differ only in their details.
     pub fn topic(&self) -> String {
         format!("{:?} {}", std::mem::discriminant(&self.cause), self.agent)
@@ -89,16 +102,24 @@ impl fmt::Display for MonitorWarning {
                 "the servers {one:?} and {other:?} both report as agent {agent:?}, so they are one vote: unless they are \
                  replicas, give each its own login or label `agent`"
             ),
-            Cause::Unjudged(path) => format!(
-                "a record of {agent:?} was skipped, because it lacks the field {path}: correct the mapping, or let it test the field with `is defined`"
-            ),
-            Cause::Incomplete(cause) => format!(
-                "a record of {agent:?} counts, but lacks an object or a part of its check: {cause}. If that is usual, use the filter default or select"
-            ),
+            Cause::Unjudged(path) => unjudged(agent, path),
+            Cause::Incomplete(cause) => incomplete(agent, cause),
             Cause::Field(why) => format!("a report of {agent:?} lacks a field: {why}"),
         };
         f.write_str(&text)
     }
+}
+
+fn unjudged(agent: &str, path: &str) -> String {
+    format!(
+        "a record of {agent:?} was skipped, because it lacks the field {path}: correct the mapping, or let it test the field with `is defined`"
+    )
+}
+
+fn incomplete(agent: &str, cause: &SkipCause) -> String {
+    format!(
+        "a record of {agent:?} counts, but lacks an object or a part of its check: {cause}. If that is usual, use the filter default or select"
+    )
 }
 
 fn wrong_clock(agent: &str, ahead_ms: i64) -> String {

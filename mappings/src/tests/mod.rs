@@ -572,6 +572,12 @@ fn a_mapping_must_fit_the_scenario() {
         ),
         ("\"/from\"", "\"rome\"", "a constant is \"{{ 'rome' }}\""),
         ("\"/from\"", "60", "a constant is \"{{ 60 }}\""),
+        ("/from", "item.a", "in braces: \"{{ item.a }}\""),
+        (
+            "/from",
+            "{{ item.a }} on {{ item.b }}",
+            "join its parts with ~",
+        ),
         (
             "lost =",
             "skip_if =",

@@ -1,6 +1,6 @@
 //! Knows whether the source topics are being copied, and names the topic and the cause if they are not. Times are in ms since 1970.
 
-use std::{sync::OnceLock, time::Duration};
+use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
 
 use itertools::Itertools as _;
 use parking_lot::Mutex;
@@ -45,8 +45,8 @@ pub(crate) enum SourceProblemKind {
 pub(crate) struct SourceHealth {
     settings: OnceLock<SourceSettings>,
     facts: Mutex<SourceFacts>,
-    /// The records that have become dead letters.
-    pub(crate) losses: Mutex<Fates>,
+    /// The records that have become dead letters, by their topic.
+    pub(crate) losses: Mutex<BTreeMap<String, Fates>>,
 }
 
 #[derive(Debug)]

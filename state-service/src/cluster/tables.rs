@@ -48,7 +48,7 @@ fn log(status: &TableStatus) {
             file,
             version,
             error,
-            "the file has a mistake, keeping the old lookup tables"
+            "the file with lookup tables has a mistake"
         ),
     }
 }

@@ -235,7 +235,9 @@ impl AgentService {
         facts.has_logs = self.senders.has_recent_log(now_ms);
         facts.add_writes(&self.objects.writer.abandoned.lock(), now_ms);
         let cluster = &self.objects.cluster;
-        facts.add_copies(&cluster.source.losses.lock(), now_ms);
+        for (topic, fates) in cluster.source.losses.lock().iter() {
+            facts.add_copies(topic, fates, now_ms);
+        }
         for table in cluster.tables.statuses() {
             if let Some(why) = &table.error {
                 let (instance, file) = (&view.instance, &table.file);

@@ -233,7 +233,7 @@ impl RequestIntake {
             .for_each(|agent| mapped.speakers.add(agent, None));
         ingested.warnings = mapped.warnings;
         ingested.speakers = mapped.speakers;
-        let skip_warnings = mapped.skips.warnings().map(|warning| (0, warning));
+        let skip_warnings = MonitorWarning::about(&mapped.skips).map(|warning| (0, warning));
         ingested.warnings.extend(skip_warnings);
         ingested.skips = mapped.skips;
         ingested.is_inconclusive = mapped.is_inconclusive;

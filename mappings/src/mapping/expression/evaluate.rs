@@ -273,12 +273,10 @@ impl<'e> Evaluation<'e, '_> {
         if let Some(missing) = operands.iter().position(is_missing) {
             return self.unknown(&terms[missing], gap);
         }
-        let joins_texts = operator.takes_texts && operands.iter().all(|one| one.as_str().is_some());
-        for operand in operands.iter_mut().filter(|_| !joins_texts) {
-            *operand = as_number(operand).unwrap_or_else(|| operand.clone());
-        }
+        let numbers: Option<Vec<Value>> = operands.iter().map(as_number).collect();
+        operands = numbers.unwrap_or(operands);
         // minijinja would repeat a list or a text that is multiplied.
-        let odd = operands.iter().position(|one| !one.is_number());
+        let odd = operands.iter().position(|one| as_number(one).is_none());
         if let Some(odd) =
             odd.filter(|_| !operator.takes_texts || operands.iter().any(Value::is_number))
         {
@@ -302,6 +300,10 @@ impl<'e> Evaluation<'e, '_> {
         }
         match needs {
             FilterInput::Scalar => self.check_scalar(&call.input, &input.value)?,
+            // minijinja would join the letters of a text.
+            FilterInput::Scalars if is_scalar(&input.value) && !input.is_missing() => {
+                input.value = Value::from_object(vec![input.value]);
+            }
             FilterInput::Scalars if call.keywords.is_empty() && call.arguments.len() < 2 => {
                 let mut elements = input.value.try_iter().into_iter().flatten();
                 elements.try_for_each(|element| self.check_scalar(&call.input, &element))?;

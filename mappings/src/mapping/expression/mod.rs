@@ -10,7 +10,7 @@ pub(crate) use self::{
     evaluate::Scope,
     gap::{Effect, Gap, Outcome, Place},
     language::fingerprint,
-    values::is_missing,
+    values::{is_missing, shown},
 };
 
 mod evaluate;

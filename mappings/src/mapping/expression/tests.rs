@@ -69,7 +69,11 @@ fn quoted_numbers_and_booleans_count_as_what_they_spell() {
             ),
             ("item.no == false and item.zero != true", "true"),
             ("item.quoted * 2 + item.quoted - -1", "10"),
-            ("item.quoted + item.quoted", "\"33\""),
+            (
+                "[item.quoted + item.quoted, item.quoted + item.word]",
+                "[6,\"3high\"]",
+            ),
+            ("item.word | join(';')", "\"high\""),
             ("[item.quoted, 10, item.nothing] | max", "10 Passed nothing"),
             (
                 "item.rules | selectattr('level', 'ge', 9) | list | length",
@@ -77,7 +81,10 @@ fn quoted_numbers_and_booleans_count_as_what_they_spell() {
             ),
             ("item.rules | rejectattr('off') | list | length", "2"),
             ("item.version == '1.1' or item.empty == 3", "false"),
-            ("item.word > 'g' and item.word in [1, 'high']", "true"),
+            (
+                "'2027-01-02' > '2026-12-31' and item.word in [1, 'high']",
+                "true",
+            ),
             ("item.zero or 'none'", "\"0\""),
         ],
     );
@@ -138,6 +145,10 @@ fn values_without_a_common_type_are_an_error() {
                 "list is [3], which is not a single value",
             ),
             ("item.list * 2", "list is [3], which is not a number"),
+            (
+                "item.word < 'medium'",
+                r#"word is "high", which cannot be compared with "medium""#,
+            ),
             (
                 "not item.wrapped",
                 "wrapped is [false], which is neither true nor false",

@@ -50,7 +50,7 @@ pub(super) enum Term {
 #[derive(Debug)]
 pub(super) struct Operator {
     pub(super) code: Box<minijinja::Expression<'static, 'static>>,
-    /// Does it join two texts, as `+` does?
+    /// Does it join two lists, or two texts that are not both numbers, as `+` does?
     pub(super) takes_texts: bool,
 }
 

@@ -3,8 +3,7 @@
 use std::cmp::Ordering;
 
 use minijinja::{Value, value::ValueKind};
-
-use crate::read::texts::shortened;
+use serde::Serialize;
 
 /// An error shows at most this many bytes of a value.
 const MAX_SHOWN_BYTES: usize = 60;
@@ -129,11 +128,18 @@ fn are_equal(left: &Value, right: &Value) -> Result<bool, Incomparable> {
     }
 }
 
-/// Texts that are no numbers, such as dates, are in the order of their bytes.
+/// Other texts with a digit first, such as dates, are in the order of their bytes. Words have none: `High` is not below `Medium`.
 fn order(left: &Value, right: &Value) -> Result<Ordering, Incomparable> {
+    let is_word = |value: &Value| {
+        value
+            .as_str()
+            .is_some_and(|text| !text.starts_with(|first: char| first.is_ascii_digit()))
+    };
     match (as_number(left), as_number(right)) {
         (Some(left), Some(right)) => Ok(left.cmp(&right)),
-        (None, None) if left.kind() == right.kind() => Ok(left.cmp(right)),
+        (None, None) if left.kind() == right.kind() && !is_word(left) && !is_word(right) => {
+            Ok(left.cmp(right))
+        }
         _ => Err(Incomparable),
     }
 }
@@ -185,10 +191,10 @@ pub(super) fn entry(all: &Value, key: &Value) -> Value {
 }
 
 /// The beginning of a value, as JSON.
-pub(super) fn shown(value: &Value) -> String {
+pub(crate) fn shown(value: &(impl Serialize + ?Sized)) -> String {
     let json = serde_json::to_string(value).unwrap_or_default();
-    match shortened(&json, MAX_SHOWN_BYTES) {
-        start if start.len() < json.len() => format!("{start}…"),
+    match json.floor_char_boundary(MAX_SHOWN_BYTES) {
+        end if end < json.len() => format!("{}…", &json[..end]),
         _ => json,
     }
 }

@@ -109,7 +109,7 @@ fn entries_of(written: serde_json::Value) -> Result<Vec<(Box<str>, Value)>, Stri
     };
     let entry = |(key, value): (String, serde_json::Value)| match value.is_object() {
         true => Err(format!(
-            "the value of {key} is a table: put a key with dots in quotes, such as \"10.0.0.1\""
+            "the value of {key} is a table: put a key with dots in quotes, such as \"10.0.0.1\", and use CSV for several columns"
         )),
         false => Ok((key.into(), Serde(value).into())),
     };

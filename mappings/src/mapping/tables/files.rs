@@ -36,7 +36,7 @@ pub struct TableStatus {
     pub version: String,
     /// The rows of a CSV file, or the entries of all tables in TOML.
     pub rows: usize,
-    /// Why a later version of the file is not used; null if there is none.
+    /// What is wrong with the latest version of the file, if anything.
     pub error: Option<String>,
 }
 
@@ -64,12 +64,15 @@ impl TableFiles {
         if let Some(known) = all.iter().find(|known| known.path == path) {
             return Ok(Arc::clone(known));
         }
+        let watched = WatchedFile::new(&path);
+        let first = Version::read(&path)?;
         let file = Arc::new(TableFile {
-            watched: WatchedFile::new(&path).into(),
-            current: Version::read(&path)?.into(),
+            // There is no better version, and the other mappings should still work.
+            error: first.check_has_rows().err().into(),
+            watched: watched.into(),
+            current: first.into(),
             path,
             uses: Mutex::default(),
-            error: Mutex::default(),
         });
         all.push(Arc::clone(&file));
         Ok(file)
@@ -122,6 +125,7 @@ impl TableFile {
 
     fn next_version(&self, change: FileChange) -> Result<Version, String> {
         let next = Version::read(&self.path)?;
+        next.check_has_rows()?;
         next.check_is_whole(&self.current.read(), change)?;
         let uses = self.uses.lock();
         uses.iter()
@@ -152,13 +156,17 @@ impl Version {
         })
     }
 
+    fn check_has_rows(&self) -> Result<(), String> {
+        match self.content.rows {
+            0 => Err("it has no rows".to_owned()),
+            _ => Ok(()),
+        }
+    }
+
     /// The first half of a table is a valid table, so only the `previous` version shows that an export has broken off.
     fn check_is_whole(&self, previous: &Self, change: FileChange) -> Result<(), String> {
         const ADVICE: &str = "so it may be half-written. If it is complete, write it under another name, and rename that";
         let (rows, before) = (self.content.rows, previous.content.rows);
-        if rows == 0 && before > 0 {
-            return Err("it has no rows".to_owned());
-        }
         match change {
             FileChange::Overwritten if before.saturating_sub(rows) > FEW_ROWS.max(before / 4) => {
                 Err(format!("it has {rows} rows instead of {before}, {ADVICE}"))

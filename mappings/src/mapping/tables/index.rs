@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Subnets, Ipv6Subnets};
 use itertools::Itertools as _;
 
 /// The key of each row.
@@ -22,7 +22,13 @@ impl Index {
         for row in (0..rows).filter(|row| !key_of(*row).is_empty()) {
             match network_of(key_of(row)) {
                 Some(network) => index.networks.push((network, row)),
-                None => index.texts.push(row),
+                None => {
+                    index.texts.push(row);
+                    let networks = networks_in(key_of(row)).into_iter().flatten();
+                    index
+                        .networks
+                        .extend(networks.map(|network| (network, row)));
+                }
             }
         }
         index.networks.sort_unstable();
@@ -64,10 +70,35 @@ impl Index {
 fn network_of(key: &str) -> Option<IpNet> {
     let address = match key.contains('/') {
         false => key.parse::<IpAddr>().ok()?,
-        true => match key.parse::<IpNet>().ok()? {
+        true => match key.parse().ok().or_else(|| with_netmask(key))? {
             network if network == network.trunc() => return Some(network),
             host => host.addr(),
         },
     };
     Some(address.to_canonical().into())
+}
+
+/// Reads `10.0.1.0/255.255.255.0`.
+fn with_netmask(key: &str) -> Option<IpNet> {
+    let (address, mask) = key.split_once('/')?;
+    IpNet::with_netmask(address.parse().ok()?, mask.parse().ok()?).ok()
+}
+
+/// Reads a range such as `10.0.2.1-10.0.2.9`, or a list of addresses and networks.
+fn networks_in(key: &str) -> Option<Vec<IpNet>> {
+    let Some((first, last)) = key.split_once('-') else {
+        let parts = key
+            .split([',', ';', ' ', '\r', '\n'])
+            .filter(|part| !part.is_empty());
+        return parts.map(network_of).collect();
+    };
+    match (first.trim().parse().ok()?, last.trim().parse().ok()?) {
+        (IpAddr::V4(first), IpAddr::V4(last)) => {
+            Some(Ipv4Subnets::new(first, last, 0).map(IpNet::from).collect())
+        }
+        (IpAddr::V6(first), IpAddr::V6(last)) => {
+            Some(Ipv6Subnets::new(first, last, 0).map(IpNet::from).collect())
+        }
+        _ => None,
+    }
 }

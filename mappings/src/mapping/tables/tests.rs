@@ -71,6 +71,9 @@ fn an_address_finds_the_smallest_network() {
         "10.0.9.5/24" = "web-1"
         "2001:db8::/32" = "lab"
         "2001:db8::1" = "web-2"
+        "10.1.0.1, 10.2.0.1" = "router"
+        "10.3.0.0/255.255.0.0" = "masked"
+        "10.4.0.3-10.4.0.9" = "pool"
         7 = ["a", "b"]"#,
     );
     for (key, expected) in [
@@ -82,6 +85,10 @@ fn an_address_finds_the_smallest_network() {
         ("'10.0.9.6'", "lan"),
         ("'2001:0db8:0:0:0:0:0:1'", "web-2"),
         ("'2001:db8::2'", "lab"),
+        ("'10.2.0.1'", "router"),
+        ("'10.3.7.7'", "masked"),
+        ("'10.4.0.9'", "pool"),
+        ("'10.4.0.10'", "lan"),
         ("7", "[a,b]"),
         ("'11.0.0.1'", "null"),
         ("'10.0.8'", "null"),
@@ -209,4 +216,15 @@ fn a_bad_version_leaves_the_last_good_one_in_force() {
     }
     assert_eq!(inventory.change(&export("d", 1), replace), "");
     assert_eq!(inventory.value_of(HOST), "\"d\"");
+}
+
+#[test]
+fn a_file_without_rows_is_reported_from_the_start() {
+    let inventory = Inventory::new("a.csv", "ip,host\n");
+    assert_eq!(inventory.value_of(HOST), "null");
+    assert_eq!(
+        inventory.files.statuses()[0].error.as_deref(),
+        Some("it has no rows")
+    );
+    assert_eq!(inventory.change("ip,host\n10.0.0.1,a\n", overwrite), "");
 }

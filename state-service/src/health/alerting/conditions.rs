@@ -66,6 +66,7 @@ pub(in crate::health) enum Condition<'a> {
         loss: Loss,
     },
     SourceDeadLetters {
+        topic: &'a str,
         loss: Loss,
     },
     ReportsNotStored {
@@ -239,11 +240,11 @@ impl Condition<'_> {
                 shown: Shown::while_recent(loss),
                 detail: format!("reports on partition {partition} become dead letters: {}", loss.reason),
             },
-            Self::SourceDeadLetters { loss } => Row {
+            Self::SourceDeadLetters { topic, loss } => Row {
                 reason: ProblemReason::ReportsLost,
                 level: Level::Warning,
                 shown: Shown::while_recent(loss),
-                detail: format!("records of the source topic become dead letters: {}", loss.reason),
+                detail: format!("records of the source topic {topic} become dead letters: {}", loss.reason),
             },
             Self::ReportsNotStored { loss } => Row {
                 reason: ProblemReason::ReportsLost,
@@ -346,6 +347,8 @@ impl Condition<'_> {
     fn agent_id(&self) -> Option<&str> {
         match self {
             Self::StaleVotes { agent_id, .. } => Some(agent_id),
+            // A topic is its records' agent, unless a mapping names others.
+            Self::SourceDeadLetters { topic, .. } => Some(topic),
             Self::AgentReportsLost { agent, .. }
             | Self::SomeAgentReportsLost { agent, .. }
             | Self::AgentBlind { agent, .. } => agent.is_known.then_some(agent.id),

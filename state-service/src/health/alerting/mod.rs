@@ -156,10 +156,10 @@ impl AlertingFacts {
         }
     }
 
-    /// Takes what has become of the records of the source topic.
-    pub(super) fn add_copies(&mut self, fates: &Fates, now_ms: i64) {
+    /// Takes what has become of the records of a source topic.
+    pub(super) fn add_copies(&mut self, topic: &str, fates: &Fates, now_ms: i64) {
         if let Some(loss) = Loss::of(fates) {
-            self.add(&Condition::SourceDeadLetters { loss }, now_ms);
+            self.add(&Condition::SourceDeadLetters { topic, loss }, now_ms);
         }
     }
 

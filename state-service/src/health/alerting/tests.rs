@@ -489,3 +489,16 @@ fn an_agent_is_blind_when_its_records_have_lacked_a_field_for_five_minutes() {
     world.mute("a");
     assert!(!world.problems(312).contains(&(ReportsLost, false)));
 }
+
+#[test]
+fn the_dead_letters_of_each_source_topic_are_a_warning_of_their_own() {
+    let (mut facts, mut fates) = (AlertingFacts::default(), Fates::default());
+    fates.lost("bad", 0);
+    facts.add_copies("falco", &fates, 0);
+    facts.add_copies("wazuh", &fates, 0);
+    let about = facts
+        .problems
+        .iter()
+        .map(|((), problem)| problem.agent_id.as_deref());
+    assert_eq!(Vec::from_iter(about), [Some("falco"), Some("wazuh")]);
+}

@@ -1,5 +1,7 @@
 //! Writes the copies and the dead letters of one transaction.
 
+use std::collections::BTreeMap;
+
 use common::{kafka, process::time::now_ms};
 use engine::service::{Reason, Rejected};
 use rdkafka::{
@@ -40,8 +42,8 @@ pub(super) struct Batch<'a> {
     bytes: usize,
     /// For each source topic.
     outcomes: Vec<Outcomes>,
-    /// Why records have become dead letters.
-    rejections: Vec<Rejected>,
+    /// Why records have become dead letters, each with the index of its topic.
+    rejections: Vec<(usize, Rejected)>,
 }
 
 impl<'a> Batch<'a> {
@@ -112,13 +114,18 @@ impl<'a> Batch<'a> {
                     .increment(count);
             }
         }
-        for rejected in &self.rejections {
+        for (_, rejected) in &self.rejections {
             count_dead_letter(rejected.reason);
         }
-        if let Some(last) = self.rejections.last() {
+        let last_of_each =
+            BTreeMap::from_iter(self.rejections.iter().map(|(source, why)| (*source, why)));
+        for (source, last) in last_of_each {
             let why = format!("{}: {}", last.reason.name(), last.detail);
-            let losses = &self.copier.cluster.source.losses;
-            losses.lock().lost(&why, now_ms());
+            let mut losses = self.copier.cluster.source.losses.lock();
+            losses
+                .entry(self.copier.from[source].clone())
+                .or_default()
+                .lost(&why, now_ms());
         }
     }
 
@@ -163,7 +170,7 @@ impl<'a> Batch<'a> {
         self.producer.send(written).map_err(|(error, _)| error)?;
         self.bytes += bytes_of(letter.key.as_deref(), Some(&value));
         self.outcomes[original.source].rejected += 1;
-        self.rejections.push(why);
+        self.rejections.push((original.source, why));
         Ok(())
     }
 }

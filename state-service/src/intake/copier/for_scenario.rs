@@ -73,7 +73,7 @@ impl Meaning for ForScenario {
             self.previewer.take_senders(source);
             self.senders.heard(&sender, speakers, *written_ms);
             self.senders.skipped(&sender, &skips, now_ms());
-            skips.warnings().for_each(|warning| self.warn(&warning));
+            MonitorWarning::about(&skips).for_each(|warning| self.warn(&warning));
         }
     }
 

@@ -61,7 +61,7 @@ impl Meaning for ForService {
     fn note_commit(&mut self) {
         for source in 0..self.reader.sources().all().len() {
             let skips = self.reader.take_senders(source).skips;
-            skips.warnings().for_each(|warning| log_warning(&warning));
+            mappings::MonitorWarning::about(&skips).for_each(|warning| log_warning(&warning));
         }
     }
 }

@@ -52,6 +52,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "fields",
             "login",
             "times",
+            "skips",
             "split",
             "unwrap",
             "mapping",
@@ -61,7 +62,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "hooks",
             "body",
             "logged",
-            "skipped",
+            "skip_cache",
         ],
     ),
     (
