@@ -3,7 +3,7 @@
 
 use std::{fs, sync::LazyLock};
 
-use proptest::{collection::vec, prelude::*, sample::Index};
+use proptest::{collection::vec, prelude::*, sample::Index, test_runner::RngSeed};
 
 use super::*;
 
@@ -228,11 +228,17 @@ fn each_single_change_gives_the_same_result_or_a_complaint() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    /// Two losses together can remove a field and its fallback, so only one change is more than a quote.
     #[test]
-    fn several_changes_do_too(sample: Index, chosen in vec(any::<Index>(), 2..5)) {
+    fn so_does_a_change_among_quoted_fields(sample: Index, main: Index, others in vec(any::<Index>(), 1..8)) {
         let (mapping, record) = sample.get(&SAMPLES);
         let all = changes_of(mapping, record);
-        let changes = Vec::from_iter(chosen.iter().map(|index| index.get(&all)));
+        let main = main.get(&all);
+        let others = others.iter().map(|index| &index.get(&all).0).filter(|pointer| **pointer != main.0);
+        let quotes = Vec::from_iter(others.map(|pointer| (pointer.clone(), Change::Quote)));
+        let changes = Vec::from_iter(quotes.iter().chain([main]));
         prop_assert_eq!(fault(mapping, record, &changes), None);
     }
 }
