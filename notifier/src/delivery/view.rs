@@ -411,7 +411,9 @@ impl ObjectData {
         let state = &item.state;
         let has_votes = !item.summary.is_about_findings;
         let (header, mut votes) = votes(state, item.counted_ms.unwrap_or(state.since_ms));
-        votes.retain(|_| has_votes);
+        // The end of an alert is stored as a normal vote, but its monitor has not said so.
+        let shows_votes = has_votes && !item.has_only_ended_alerts();
+        votes.retain(|_| shows_votes);
         let why = state.why.as_deref().map(|why| cut_line(why, MAX_WHY_CHARS));
         let unit = one_line(state.unit.as_deref().unwrap_or(PER_SECOND));
         let amount = |rate| match (has_votes, with_unit(thousands(rate), &unit)) {
@@ -488,7 +490,7 @@ impl ObjectData {
             more_findings: item.summary.left_out,
             new_finding: findings.iter().find(|finding| finding.is_new).cloned(),
             findings,
-            agents: agents(state, item.votes()).filter(|_| item.is_object() && has_votes),
+            agents: agents(state, item.votes()).filter(|_| item.is_object() && shows_votes),
             counted: (item.counted_ms.is_none()).then(|| clock.show(state.since_ms)),
             reason: match &why {
                 _ if !item.is_object() => about_agent.join(" "),
@@ -512,7 +514,7 @@ impl ObjectData {
             contact: item.contact.clone(),
             url: link(config, item),
             header,
-            more_votes: if has_votes {
+            more_votes: if shows_votes {
                 item.agents.1.saturating_sub(votes.len())
             } else {
                 0
@@ -586,6 +588,9 @@ fn reason(item: &NoticeItem) -> &'static str {
         }
         _ if item.paused_ms.is_some() => "the alarm has paused, and may come back",
         _ if item.is_dismissed() => "an operator has dismissed the alarm",
+        _ if item.has_only_ended_alerts() => {
+            "no alert is left. That follows a recovery, but also if the monitors go blind"
+        }
         Basis::Override => "an operator has set it",
         Basis::Tie | Basis::NoQuorum if item.level() == Level::Normal => {
             "the alarm has not come back"

@@ -615,7 +615,7 @@ impl NoticeItem {
     }
 
     /// Is the object normal only because its monitors have ended their alerts? They also do that when they go blind.
-    fn has_only_ended_alerts(&self) -> bool {
+    pub(crate) fn has_only_ended_alerts(&self) -> bool {
         self.state.reason == Some(VerdictReason::AlertsEnded) && self.level() == Level::Normal
     }
 

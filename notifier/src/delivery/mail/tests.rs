@@ -637,6 +637,12 @@ fn a_mail_claims_no_recovery_that_no_agent_has_seen() {
             text.contains(&format!("{subject} web-1")) && text.contains(first_line),
             "{text}"
         );
+        let may_be_blind = reason == VerdictReason::AlertsEnded;
+        assert_eq!(text.contains("no alert is left"), may_be_blind, "{text}");
+        assert!(
+            !may_be_blind || !text.contains("SAYS") && !text.contains("say so"),
+            "{text}"
+        );
     }
 }
 
