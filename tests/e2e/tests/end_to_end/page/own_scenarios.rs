@@ -201,7 +201,7 @@ async fn check_sensors(browser: &Browser, _: &Service) -> Result<()> {
     shows(
         browser,
         ".cards",
-        "1 agent says “compromised”, but an alarm needs 2",
+        "No alarm, although 1 agent says “compromised”",
     )
     .await?;
     let columns = [
