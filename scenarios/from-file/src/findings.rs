@@ -57,6 +57,8 @@ struct Total {
     measure: Measure,
     amount: f64,
     values: BTreeSet<String>,
+    /// No further distinct values are collected from this number on.
+    limit: f64,
 }
 
 /// What the findings of an object add up to.
@@ -76,14 +78,15 @@ impl FindingRules {
                 .take_while(|one| Some(one.verdict) == most_serious);
             own.any(|condition| totals.meet(condition))
         };
-        let totals = self.totals(case, is_decided);
+        // More than its highest minimum decides nothing, and collecting distinct values is slow.
+        let totals = self.totals(case, |measure| self.highest_minimum(measure), is_decided);
         let met = self.conditions.iter().find(|one| totals.meet(one));
         met.map_or(self.normal, |condition| condition.verdict)
     }
 
     /// As in `score 170 from 3 findings, AT_RISK from 100`. Without an alarm, describes the condition that is closest to being met.
     pub(crate) fn why(&self, case: &Case<'_, FromFile>) -> Option<String> {
-        let totals = self.totals(case, |_| false);
+        let totals = self.totals(case, |_| f64::INFINITY, |_| false);
         let met = self.conditions.iter().find(|one| totals.meet(one));
         let closest = || {
             let started = self
@@ -100,6 +103,7 @@ impl FindingRules {
     fn totals<'c>(
         &self,
         case: &'c Case<'c, FromFile>,
+        limit_of: impl Fn(Measure) -> f64,
         are_enough: impl Fn(&Totals<'_>) -> bool,
     ) -> Totals<'c> {
         let mut totals = Totals::new(case);
@@ -109,7 +113,9 @@ impl FindingRules {
                 .iter()
                 .all(|total| total.measure != measure)
             {
-                totals.of_fields.push(Total::new(measure));
+                totals
+                    .of_fields
+                    .push(Total::new(measure, limit_of(measure)));
             }
         }
         if totals.of_fields.is_empty() || are_enough(&totals) {
@@ -128,6 +134,12 @@ impl FindingRules {
             }
         });
         totals
+    }
+
+    fn highest_minimum(&self, measure: Measure) -> f64 {
+        let minimums = self.conditions.iter().flat_map(|one| &one.minimums);
+        let own = minimums.filter(|(own, _)| *own == measure);
+        own.map(|(_, minimum)| *minimum).fold(0.0, f64::max)
     }
 
     fn measures(&self) -> impl Iterator<Item = Measure> {
@@ -199,17 +211,19 @@ pub(crate) fn why_by_sensors(case: &Case<'_, FromFile>, verdict: Level, needed: 
 }
 
 impl Total {
-    fn new(measure: Measure) -> Self {
+    fn new(measure: Measure, limit: f64) -> Self {
         Self {
             measure,
             amount: 0.0,
             values: BTreeSet::new(),
+            limit,
         }
     }
 
     fn add(&mut self, finding: &Read<'_>) {
         match self.measure {
             Measure::Sensors => {}
+            Measure::Distinct(_) if self.amount >= self.limit => {}
             Measure::Sum(field) => self.amount += finding.number(field).unwrap_or_default(),
             Measure::Distinct(field) => {
                 let text = finding.value_as_text(field);
