@@ -222,8 +222,9 @@ async fn check_sensors(browser: &Browser, _: &Service) -> Result<()> {
         "Shell command in a database query",
     ];
     browser.point("#rows .name a", true).await?;
+    // The list has only the worst finding.
+    shows(browser, "#rows .kind", findings[0]).await?;
     for finding in findings {
-        shows(browser, "#rows .kind", finding).await?;
         shows(browser, "[aria-label=Findings]", finding).await?;
     }
     let link = "return document.querySelector('#panel a[href*=incidents]').hash";
