@@ -8,7 +8,17 @@ use crate::avro::{AvroError, Schema};
 /// Optional fields that may be missing from a stored record, in groups, the newest first. A record without one group is also
 /// without all newer ones.
 const LATER_FIELDS: [&[&str]; 4] = [
-    &["reason"],
+    &[
+        "reason",
+        "first_rate",
+        "peak_ms",
+        "kind_number",
+        "is_about_findings",
+        "findings_left_out",
+        "kind_count",
+        "change_count",
+        "changes",
+    ],
     &[
         "exact_peak_rate",
         "exact_rate",
@@ -55,5 +65,38 @@ fn remove_fields(schema: &mut Value, names: &[&str]) {
         }
         Value::Object(keys) => keys.values_mut().for_each(|one| remove_fields(one, names)),
         _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn without_docs(schema: &mut Value) {
+        match schema {
+            Value::Array(items) => items.iter_mut().for_each(without_docs),
+            Value::Object(keys) => {
+                keys.remove("doc");
+                keys.values_mut().for_each(without_docs);
+            }
+            _ => {}
+        }
+    }
+
+    #[test]
+    fn without_the_newest_fields_each_schema_is_that_of_the_previous_release() {
+        for name in ["state", "incident-event"] {
+            let [mut today, previous] = ["schemas", "tests/data/0.10"].map(|folder| {
+                let path = format!("{}/../{folder}/{name}.avsc", env!("CARGO_MANIFEST_DIR"));
+                let mut schema = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
+                without_docs(&mut schema);
+                schema
+            });
+            remove_fields(&mut today, LATER_FIELDS[0]);
+            assert!(
+                today == previous,
+                "add the new fields of {name}.avsc to LATER_FIELDS"
+            );
+        }
     }
 }
