@@ -120,6 +120,8 @@ pub struct Task<P: TaskProcessor> {
     processor: P,
     /// See [`Context::layout`].
     layout: Arc<AtomicU8>,
+    /// The lowest layout that the processor has got since the last epoch.
+    lowest_layout: u8,
 
     // The state.
     store: Arc<Store>,
@@ -186,6 +188,7 @@ impl<P: TaskProcessor> Task<P> {
             last_schema: None,
             timers_fired: metrics::counter!(TIMERS_FIRED),
             layout: Arc::new(store::OBJECT_LAYOUT.into()),
+            lowest_layout: store::OBJECT_LAYOUT,
             epochs: Epochs::new(committed_offset),
             undo: Undo::default(),
             digests: Digests {
@@ -205,6 +208,14 @@ impl<P: TaskProcessor> Task<P> {
     pub fn with_layout(mut self, layout: Arc<AtomicU8>) -> Self {
         self.layout = layout;
         self
+    }
+
+    /// The layout for the next event. It can rise within an epoch.
+    #[inline(always)]
+    fn use_layout(&mut self) -> u8 {
+        let layout = self.layout.load(Ordering::Relaxed);
+        self.lowest_layout = self.lowest_layout.min(layout);
+        layout
     }
 
     /// Sets the topics that the task works with. If the stored offset belongs to an earlier input topic, the task begins
@@ -338,7 +349,7 @@ impl<P: TaskProcessor> Task<P> {
         record: Option<&TaskRecord<'_>>,
         work: impl FnOnce(&mut P, &mut Context<'_, P::Value>) -> Result<(), Failure>,
     ) -> Result<Option<TaskRequest>, Failure> {
-        let layout = self.layout.load(Ordering::Relaxed);
+        let layout = self.use_layout();
         let mut context = Context {
             now_ms,
             layout,

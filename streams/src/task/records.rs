@@ -1,7 +1,5 @@
 //! The way of a record through a task, from its offer to the processor.
 
-use std::sync::atomic::Ordering;
-
 use common::kafka::signature::C_HEADER;
 
 use super::{
@@ -265,6 +263,7 @@ impl<P: TaskProcessor> Task<P> {
         datum: &[u8],
         now_ms: i64,
     ) -> Result<Option<RecordWait>, Failure> {
+        let layout = self.use_layout();
         let Some((_, schema)) = &self.last_schema else {
             return Ok(None);
         };
@@ -277,7 +276,6 @@ impl<P: TaskProcessor> Task<P> {
             datum,
             schema,
         });
-        let layout = self.layout.load(Ordering::Relaxed);
         let mut context = Context {
             now_ms,
             layout,

@@ -1,7 +1,5 @@
 //! How time passes in a task: its clock moves on, and timers and the sweep follow in the background.
 
-use std::sync::atomic::Ordering;
-
 use common::{avro::wire, process::panics};
 
 use super::{
@@ -89,13 +87,15 @@ impl<P: TaskProcessor> Task<P> {
     pub(super) fn save_clock(&mut self, rows: &mut Rows) {
         self.time.settled_ms = self.settled_ms();
         self.time.next_offset = self.position();
+        self.use_layout();
+        let lowest_layout = std::mem::replace(&mut self.lowest_layout, OBJECT_LAYOUT);
         let time = &mut self.time;
         time.digest = self.digests.rows;
         if self.wall.is_followed {
             time.note(Discontinuity::WallClock);
         } else if time.replay.is_some() {
             time.note(Discontinuity::Imported);
-        } else if self.layout.load(Ordering::Relaxed) < OBJECT_LAYOUT {
+        } else if lowest_layout < OBJECT_LAYOUT {
             time.note(Discontinuity::EarlierRelease);
         }
         rows.push_with(&[CLOCK], |out| time.encode(out));

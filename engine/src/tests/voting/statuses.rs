@@ -138,3 +138,23 @@ fn beside_the_previous_release_a_row_has_nothing_that_it_cannot_read() {
         );
     }
 }
+
+#[test]
+fn a_commit_in_which_the_upgrade_ends_is_marked_as_that_of_an_earlier_release() {
+    use streams::{
+        store::{OBJECT_LAYOUT, keys::CLOCK},
+        task::clock_row::{ClockRow, Discontinuity},
+    };
+
+    let mut driver = driver(majority::Rules::default());
+    for (agent, layout) in [("a", Capability::PREVIOUS_LAYOUT), ("b", OBJECT_LAYOUT)] {
+        driver.run_release_with(layout);
+        let report = report(agent, UnderAttack, driver.now_ms(), 1);
+        driver.report(&report.object_id, &report);
+        driver.run_release_with(OBJECT_LAYOUT);
+        driver.commit();
+        let row = driver.store().get(&[CLOCK]).unwrap().unwrap();
+        let noted = ClockRow::decode(&row).unwrap().discontinuities;
+        assert_eq!(noted, Some((1, Discontinuity::EarlierRelease)));
+    }
+}
