@@ -93,7 +93,7 @@ pub struct TaskRow {
 /// The current plan: the last row in the topic `plans`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// The [layout](Self::layout) that instances may write. An instance with a lower one does not read the plan, so it neither owns
+    /// The layout that instances may write. An instance with a lower one does not read the plan, so it neither owns
     /// a partition nor leads.
     pub version: u32,
     /// Number of the plan.

@@ -294,8 +294,10 @@ impl Receivers {
         if let Some(site) = mail.to.iter().find_map(|to| to.strip_prefix("desk@")) {
             self.timeline.add(Observation::Mailed(site.to_owned()));
             let says = |verdict: &str| subject.contains(&format!("{verdict} {site}"));
-            let has_ended =
-                says(&self.scenario.title(false)) || says("STATE LOST") || says("ALARM EXPIRED");
+            let has_ended = says(&self.scenario.title(false))
+                || ["STATE LOST", "ALARM EXPIRED", "DISMISSED", "ALERTS ENDED"]
+                    .into_iter()
+                    .any(says);
             let shown = (says(&self.scenario.title(true)) || has_ended).then_some(!has_ended);
             return self
                 .timeline
