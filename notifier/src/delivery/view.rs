@@ -589,7 +589,7 @@ fn reason(item: &NoticeItem) -> &'static str {
         _ if item.paused_ms.is_some() => "the alarm has paused, and may come back",
         _ if item.is_dismissed() => "an operator has dismissed the alarm",
         _ if item.has_only_ended_alerts() => {
-            "no alert is left. That follows a recovery, but also if the monitors go blind"
+            "no alert is left. A monitor ends its alert after a recovery, and also when it goes blind"
         }
         Basis::Override => "an operator has set it",
         Basis::Tie | Basis::NoQuorum if item.level() == Level::Normal => {

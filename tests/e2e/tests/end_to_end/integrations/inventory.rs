@@ -1,6 +1,6 @@
-//! A sensor's mapping looks up hosts in an inventory that changes, and cannot judge some records.
+//! A sensor's mapping looks up hosts in an inventory that changes, reads records at each entrance, and cannot judge some.
 
-use std::{fs, path::PathBuf};
+use std::{fmt::Display, fs, path::PathBuf};
 
 use anyhow::{Result, ensure};
 use e2e::{Application, Service, TIMEOUT, api::client_builder, run_test, until};
@@ -39,14 +39,14 @@ struct Site<'a> {
 }
 
 impl<'a> Site<'a> {
-    async fn start(app: &'a Application) -> Result<Self> {
+    async fn start(app: &'a Application, mapping: &str) -> Result<Self> {
         let (folder, topic) = (TempDir::new()?, format!("{}-ids", app.id()));
         let write = |name: &str, text: &str| -> Result<String> {
             fs::write(folder.path().join(name), text)?;
             Ok(folder.path().join(name).display().to_string())
         };
         write("inventory.csv", "ip,host,team\n10.0.0.7,laptop-1,shop\n")?;
-        let (rules, mapping) = (write("hosts.toml", RULES)?, write("ids.toml", MAPPING)?);
+        let (rules, mapping) = (write("hosts.toml", RULES)?, write("ids.toml", mapping)?);
         app.topics()?.create(&topic, 1).await?;
         let source = format!("{topic}={mapping}");
         let service = app.state_service(
@@ -70,7 +70,7 @@ impl<'a> Site<'a> {
         self.folder.path().join("inventory.csv")
     }
 
-    async fn produce(&self, record: &Value) -> Result<()> {
+    async fn produce(&self, record: &impl Display) -> Result<()> {
         let (topics, record) = (self.app.topics()?, record.to_string());
         topics
             .produce(&self.topic, None, Some(b"ids"), Some(record.as_bytes()))
@@ -78,12 +78,12 @@ impl<'a> Site<'a> {
         Ok(())
     }
 
-    async fn post(&self, record: &Value) -> Result<Value> {
+    async fn post(&self, record: &impl Display) -> Result<Value> {
         let url = format!("{}/v1/hooks/ids?agent=by-http", self.service.url().await?);
         Ok(client_builder()
             .build()?
             .post(url)
-            .json(record)
+            .body(record.to_string())
             .send()
             .await?
             .json()
@@ -114,7 +114,7 @@ fn finding(address: &str) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_inventory_applies_at_once_and_a_broken_one_is_reported() -> Result<()> {
     run_test("inventory", async |app| {
-        let site = Site::start(app).await?;
+        let site = Site::start(app, MAPPING).await?;
         let mail = MailCatcher::start(MailOptions::default()).await?;
         let (smtp, url) = (
             format!("smtp://{}", mail.address()),
@@ -156,7 +156,7 @@ async fn a_new_inventory_applies_at_once_and_a_broken_one_is_reported() -> Resul
 #[tokio::test(flavor = "multi_thread")]
 async fn records_that_cannot_be_judged_are_counted_and_are_no_sign_of_life() -> Result<()> {
     run_test("unjudged", async |app| {
-        let site = Site::start(app).await?;
+        let site = Site::start(app, MAPPING).await?;
         let renamed = json!({"severity_score": 90, "src": "10.0.0.7", "name": "Beacon"});
         for record in [&renamed, &renamed, &finding("192.0.2.1")] {
             site.produce(record).await?;
@@ -178,6 +178,63 @@ async fn records_that_cannot_be_judged_are_counted_and_are_no_sign_of_life() -> 
                 "{agent}"
             );
         }
+        Ok(())
+    })
+    .await
+}
+
+/// What syslog, containers and shippers make of a record.
+fn envelopes(record: impl Fn(usize) -> Value) -> Vec<String> {
+    vec![
+        format!("<10>Jan  9 10:00:00 web-1 falco[7]: {}", record(0)),
+        format!(
+            "<10>1 2027-01-09T10:00:00.123456+00:00 web-1 falco - - -  {}",
+            record(1)
+        ),
+        format!(
+            "2027-01-09T10:00:00.123456+00:00 web-1 falco: {}",
+            record(2)
+        ),
+        format!("2027-01-09T10:00:00.123456789Z stdout F {}", record(3)),
+        json!({"log": format!("{}\n", record(4)), "stream": "stdout"}).to_string(),
+        json!({"message": record(5).to_string(), "host": {"name": "shipper"}}).to_string(),
+    ]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_entrance_reads_the_same_envelopes_and_times() -> Result<()> {
+    const TIMES: [&str; 6] = [
+        "%m/%d-%H:%M:%S.000000",
+        "%m/%d/%y-%H:%M:%S.000000",
+        "%y/%m/%d-%H:%M:%S.000000",
+        "%Y-%m-%d %-H:%M:%S +00:00",
+        "%-m/%-d/%Y %-I:%M:%S %p",
+        "%b %-d, %Y %-I:%M:%S %p",
+    ];
+    run_test("entrances", async |app| {
+        let site = Site::start(app, "require = '/name'\nobject = '/host'\ntime = '/at'\nfields.reason = '/name'").await?;
+        let now = jiff::Timestamp::from_second(common::now_ms() / 1_000)?;
+        let lines = |entrance: &str| {
+            envelopes(|index| json!({"host": format!("{entrance}-{index}"), "name": "Shell", "at": now.strftime(TIMES[index]).to_string()}))
+        };
+        for (by_topic, by_hook) in lines("topic").iter().zip(lines("hook")) {
+            site.produce(by_topic).await?;
+            site.post(&by_hook).await?;
+        }
+        for index in 0..TIMES.len() {
+            for entrance in ["topic", "hook"] {
+                let has_time = |state: &Value| state["votes"][0]["observed_at_ms"] == now.as_millisecond();
+                site.wait_for(&format!("/v1/objects/{entrance}-{index}"), has_time).await?;
+            }
+        }
+
+        let path = |name| site.folder.path().join(name).display().to_string();
+        let [rules, mapping, samples] = ["hosts.toml", "ids.toml", "samples.txt"].map(path);
+        fs::write(&samples, lines("file").join("\n"))?;
+        let backtest = ["backtest", "--scenario", &rules, "--mapping", &mapping, &samples];
+        let (code, said) = app.command("state-service", &backtest).await?;
+        let time = format!("\"observed_at_ms\":{}", now.as_millisecond());
+        ensure!(code == Some(0) && said.matches(&time).count() == TIMES.len(), "{said}");
         Ok(())
     })
     .await
