@@ -20,6 +20,8 @@ const PROBLEMS = new Map([
   ["trouble_missed", "A problem was reported too late"],
   ["few_replicas", "Topics have too few replicas"],
   ["stale_table", "A lookup table is out of date"],
+  ["source_stalled", "A source topic has stalled"],
+  ["topic_setting", "A topic has a wrong setting"],
 ]);
 
 const are = (n) => `${count(n, "object")} ${n === 1 ? "is" : "are"}`;

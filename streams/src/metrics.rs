@@ -20,9 +20,9 @@ metrics! {
     INPUT_LAG = Gauge "shared_state_source_lag_records",
         "Records in the reports topic that the task has not processed yet, by partition";
     DELETED_RECORDS = Counter "shared_state_deleted_records_total",
-        "Records that the retention of the reports topic deleted before they were read";
+        "Records that the retention of the reports topic or a source topic deleted before they were read";
     TRUNCATED_RECORDS = Counter "shared_state_truncated_records_total",
-        "Processed records that the reports topic has lost, for example by an unclean leader election";
+        "Processed records that the reports topic or a source topic has lost, for example by an unclean leader election";
     OUTPUTS_REPAIRED = Counter "shared_state_outputs_repaired_total",
         "Objects for which the states topic differed from the store, because Kafka had lost records";
     MISROUTED_RECORDS = Counter "shared_state_misrouted_records_total",
@@ -98,14 +98,4 @@ impl ResultCounts {
         metrics::counter!(SIGNATURE_FAILURES).increment(self.signature_failures);
         metrics::counter!(MISROUTED_RECORDS).increment(self.misrouted_records);
     }
-}
-
-/// Counts records that the retention has deleted before they were read.
-pub fn count_deleted_records(count: u64) {
-    ::metrics::counter!(DELETED_RECORDS).increment(count);
-}
-
-/// Counts records that were read, and that their topic has lost since.
-pub fn count_truncated_records(count: u64) {
-    ::metrics::counter!(TRUNCATED_RECORDS).increment(count);
 }

@@ -118,6 +118,10 @@ pub enum ProblemReason {
     VotersLost,
     /// The file with a lookup table has changed, but cannot be used.
     StaleTable,
+    /// A source topic is missing, or some of its partitions have stalled. The other sources go on.
+    SourceStalled,
+    /// A topic has lost a setting that the service needs, and may not restore.
+    TopicSetting,
     /// A reason of a later release.
     #[serde(other)]
     Other,

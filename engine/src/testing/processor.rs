@@ -301,6 +301,16 @@ impl<P: TaskProcessor, Kind> ProcessorDriver<P, Kind> {
     /// Processes a tick, which says that all copies have arrived. If it `repeats`, a long gap after it is an outage.
     #[doc(hidden)]
     pub fn tick(&mut self, repeats: bool) {
+        self.process_tick(repeats, None);
+    }
+
+    /// Processes a tick that repeats. With `missing_since_ms`, it says that the copier goes on without a partition.
+    #[doc(hidden)]
+    pub fn tick_without(&mut self, missing_since_ms: Option<i64>) {
+        self.process_tick(true, missing_since_ms);
+    }
+
+    fn process_tick(&mut self, repeats: bool, missing_since_ms: Option<i64>) {
         let clock = &mut self.task.time_mut().clock;
         clock.now_ms = self.now_ms;
         clock.tick(Tick {
@@ -308,6 +318,7 @@ impl<P: TaskProcessor, Kind> ProcessorDriver<P, Kind> {
             issued_at_ms: self.now_ms,
             repeats,
             copied_until_ms: None,
+            missing_since_ms,
         });
     }
 

@@ -312,6 +312,8 @@ pub(crate) enum WarningKind {
     TroubleMissed,
     FewReplicas,
     StaleTable,
+    SourceStalled,
+    TopicSetting,
     /// The mail server, a mailbox or a webhook does not accept messages.
     ChannelDown,
     RecipientsMissing,
@@ -413,6 +415,26 @@ pub(super) fn of_warning(kind: WarningKind, about: &str) -> Condition {
             message: &[
                 "A lookup table of {name} has changed, but the new version cannot be used.",
                 "Alarms still work with the last good version, but may name the wrong object or team. First, correct the file, because the service might not start with it.",
+                "Cause: {detail}",
+            ],
+            ..WARNING
+        },
+        WarningKind::SourceStalled => Condition {
+            about: About::Agent,
+            verdict: "SOURCE_STALLED",
+            message: &[
+                "Records of a source topic do not reach {name}.",
+                "The other sources still raise alarms, but alarms that need this one are delayed, and earlier ones do not expire. First, check the topic named below. If it is retired, remove it from --source-topic.",
+                "Cause: {detail}",
+            ],
+            ..WARNING
+        },
+        WarningKind::TopicSetting => Condition {
+            // This outlasts an outage or planned work, which would otherwise repeat the warning.
+            quiet: Duration::from_hours(24),
+            message: &[
+                "A Kafka topic of {name} lacks a setting.",
+                "Alarms still work, but may be wrong after an outage. First, add the setting named below. If a tool manages the topic, add it there.",
                 "Cause: {detail}",
             ],
             ..WARNING

@@ -238,6 +238,8 @@ fn finding(problem: &AlertingProblem) -> Option<Finding> {
         ProblemReason::TroubleMissed => WarningKind::TroubleMissed,
         ProblemReason::FewReplicas => WarningKind::FewReplicas,
         ProblemReason::StaleTable => WarningKind::StaleTable,
+        ProblemReason::SourceStalled => WarningKind::SourceStalled,
+        ProblemReason::TopicSetting => WarningKind::TopicSetting,
         _ => return None,
     };
     let about = match kind {

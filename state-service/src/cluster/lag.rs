@@ -1,4 +1,5 @@
-//! How far the state of this instance's partitions is behind the present.
+//! How far the state of this instance's partitions is behind the present. While the copier waits for an ordinary
+//! transaction, the start of that wait stands for the present.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -16,7 +17,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How far each of `tasks` is behind in ms, by partition. A task that has just started is left out.
 pub(crate) fn behind_ms(query: &Query, tasks: &[LocalTask]) -> BTreeMap<u32, i64> {
-    let now_ms = now_ms();
+    let now_ms = query.expected_until_ms(now_ms());
     tasks
         .iter()
         .filter_map(|task: &LocalTask| {
@@ -49,7 +50,7 @@ impl LagTracker {
             let tasks = query.local_tasks();
             for task in &tasks {
                 if let Some(until_ms) = query.complete_until_ms(task.partition) {
-                    self.sample(task.partition, until_ms, now_ms());
+                    self.sample(task.partition, until_ms, query.expected_until_ms(now_ms()));
                 }
             }
             let worst_ms = behind_ms(query, &tasks).into_values().max();
@@ -77,7 +78,8 @@ impl LagTracker {
 
     fn is_behind(&self, query: &Query, partition: u32, stale: Duration) -> bool {
         let until_ms = query.complete_until_ms(partition);
-        !until_ms.is_some_and(|until_ms| self.accepts(partition, until_ms, stale, now_ms()))
+        let now_ms = query.expected_until_ms(now_ms());
+        !until_ms.is_some_and(|until_ms| self.accepts(partition, until_ms, stale, now_ms))
     }
 
     fn accepts(&self, partition: u32, until_ms: i64, stale: Duration, now_ms: i64) -> bool {

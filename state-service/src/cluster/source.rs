@@ -1,29 +1,65 @@
 //! Knows whether the source topics are being copied, and names the topic and the cause if they are not. Times are in ms since 1970.
 
-use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
+use std::{collections::BTreeMap, ops::Range, sync::OnceLock, time::Duration};
 
 use itertools::Itertools as _;
 use parking_lot::Mutex;
-use streams::task::fates::Fates;
+use streams::{task::fates::Fates, worker::SourceProgress};
 
 use super::lag::MAX_LAG_MS;
 
 /// A failure must last this long before the instance is not ready, and a sample of the progress is outdated after it; in ms.
 const SETTLED_MS: i64 = 5_000;
 
-/// Why records of a source topic wait, if any do.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) enum SourceDelay {
-    /// They can be read, but were not copied yet.
-    #[default]
-    Backlog,
-    /// These partitions are copied up to an open transaction.
-    OpenTransaction(Vec<i32>),
-    /// The progress is not known, because of this error.
-    Unknown(String),
+/// The other partitions go on without one that has held them up for this time, in ms. A new leader is elected much sooner.
+pub(crate) const STALLED_AFTER_MS: i64 = 30_000;
+
+/// The cause if records wait behind a transaction that has exceeded its limit.
+pub(crate) const OPEN_TRANSACTION: &str = "an open transaction holds back its records until its producer commits or aborts it, \
+    or it times out; `kafka-transactions.sh` can find and abort it";
+
+/// The last sample of a topic.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct TopicStatus {
+    /// Of the partitions that are not missing. `None` until the records that they had at the start are copied.
+    pub(crate) copied_until_ms: Option<i64>,
+    /// Why the progress of one of them is not known.
+    pub(crate) error: Option<String>,
+    /// The partitions that are copied up to an open transaction.
+    pub(crate) open_transactions: Vec<i32>,
+    pub(crate) missing: Option<MissingRecords>,
 }
 
-/// Why alarms from the source topics do not get through.
+/// The part of a topic that the copier goes on without.
+#[derive(Debug, Clone)]
+pub(crate) struct MissingRecords {
+    /// `None` stands for the whole topic.
+    pub(crate) partitions: Option<Vec<i32>>,
+    pub(crate) cause: String,
+    /// The latest time until which one of its partitions was copied, if that is known.
+    pub(crate) since_ms: Option<i64>,
+}
+
+impl MissingRecords {
+    /// Without a `partition`, asks about the whole topic.
+    pub(crate) fn contains(&self, partition: Option<i32>) -> bool {
+        let partitions = self.partitions.as_ref();
+        partitions.is_none_or(|all| partition.is_some_and(|one| all.contains(&one)))
+    }
+
+    fn describe(&self, topic: &str) -> String {
+        match &self.partitions {
+            None => format!("topic {topic} cannot be read: {}", self.cause),
+            Some(all) => format!(
+                "partition {} of topic {topic} has stalled: {}",
+                all.iter().join(", "),
+                self.cause
+            ),
+        }
+    }
+}
+
+/// Why no alarm from the source topics gets through.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SourceProblem {
     pub(crate) kind: SourceProblemKind,
@@ -33,8 +69,6 @@ pub(crate) struct SourceProblem {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SourceProblemKind {
-    /// An open transaction is younger than `--open-transaction-limit`. The state is behind, but the instance is ready.
-    Tolerated,
     Behind,
     /// This instance cannot copy, although that is its job.
     Failure,
@@ -60,34 +94,32 @@ pub(crate) struct SourceSettings {
 #[derive(Debug, Default)]
 struct SourceFacts {
     started_ms: i64,
+    /// When the topics were last sampled.
+    sampled_ms: i64,
     topics: Vec<TopicFacts>,
+    /// The last wait for an open transaction: how far the topics were copied then, and when it was last seen.
+    blocked: Option<Range<i64>>,
     /// Since when this instance cannot copy although that is its job, and why.
     failure: Option<(i64, String)>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct TopicFacts {
     name: String,
-    /// `None` until the records that the topic had at the start are copied.
-    copied_until_ms: Option<i64>,
-    delay: SourceDelay,
-    /// When `delay` was last set.
-    sampled_ms: i64,
-    /// When `delay` was last an open transaction.
-    blocked_ms: i64,
+    status: TopicStatus,
 }
 
 impl SourceHealth {
     pub(crate) fn start(&self, settings: SourceSettings, now_ms: i64) {
         let topics = settings.topics.iter().map(|name| TopicFacts {
             name: name.clone(),
-            sampled_ms: now_ms,
-            ..TopicFacts::default()
+            status: TopicStatus::default(),
         });
         *self.facts.lock() = SourceFacts {
             started_ms: now_ms,
+            sampled_ms: now_ms,
             topics: topics.collect(),
-            failure: None,
+            ..SourceFacts::default()
         };
         self.settings.get_or_init(|| settings);
     }
@@ -98,18 +130,69 @@ impl SourceHealth {
         settings.map_or_default(|settings| settings.identities.clone())
     }
 
-    pub(crate) fn set_copied_until(&self, topic: usize, at_ms: i64) {
-        self.facts.lock().topics[topic].copied_until_ms = Some(at_ms);
+    pub(crate) fn open_transaction_limit_ms(&self) -> i64 {
+        let limit = self
+            .settings
+            .get()
+            .map_or_default(|settings| settings.open_transaction_limit);
+        limit.as_millis().try_into().unwrap_or(i64::MAX)
     }
 
-    /// Returns the previous delay.
-    pub(crate) fn set_delay(&self, topic: usize, delay: SourceDelay, now_ms: i64) -> SourceDelay {
-        let facts = &mut self.facts.lock().topics[topic];
-        if matches!(delay, SourceDelay::OpenTransaction(_)) {
-            facts.blocked_ms = now_ms;
+    /// Takes a sample of each topic.
+    pub(crate) fn set_statuses(&self, statuses: Vec<TopicStatus>, now_ms: i64) {
+        let mut facts = self.facts.lock();
+        for (topic, status) in facts.topics.iter_mut().zip(statuses) {
+            topic.set_status(status);
         }
         facts.sampled_ms = now_ms;
-        std::mem::replace(&mut facts.delay, delay)
+        if facts.topics.iter().any(|one| one.status.error.is_some()) {
+            facts.blocked = None;
+        } else if facts.topics.iter().any(TopicFacts::awaits_transaction) {
+            facts.blocked = Some(facts.copied_ms().unwrap_or(facts.started_ms)..now_ms);
+        }
+    }
+
+    /// What the engine must know of the last samples.
+    pub(crate) fn progress(&self) -> SourceProgress {
+        let facts = self.facts.lock();
+        let missing = facts
+            .topics
+            .iter()
+            .filter_map(|one| one.status.missing.as_ref());
+        SourceProgress {
+            copied_ms: facts.copied_ms(),
+            missing_since_ms: missing
+                .map(|part| part.since_ms.unwrap_or(facts.started_ms))
+                .max(),
+            tolerated_wait: facts.tolerated_wait(self.open_transaction_limit_ms()),
+        }
+    }
+
+    /// Without a `partition`, asks about the whole topic.
+    pub(crate) fn is_missing(&self, topic: usize, partition: Option<i32>) -> bool {
+        let facts = self.facts.lock();
+        let missing = facts.topics[topic].status.missing.as_ref();
+        missing.is_some_and(|part| part.contains(partition))
+    }
+
+    pub(crate) fn has_open_transaction(&self, topic: usize, partition: i32) -> bool {
+        let facts = self.facts.lock();
+        facts.topics[topic]
+            .status
+            .open_transactions
+            .contains(&partition)
+    }
+
+    /// Each topic of which records are missing, with the sentence that says which and why.
+    pub(crate) fn missing(&self) -> Vec<(String, String)> {
+        let facts = self.facts.lock();
+        let describe = |one: &TopicFacts| {
+            Some((
+                one.name.clone(),
+                one.status.missing.as_ref()?.describe(&one.name),
+            ))
+        };
+        facts.topics.iter().filter_map(describe).collect()
     }
 
     /// `topic` is the one that has caused the failure, if any has.
@@ -126,7 +209,6 @@ impl SourceHealth {
 
     /// `others` are the ids of the instances with other source topics.
     pub(super) fn problem(&self, others: &[String], now_ms: i64) -> Option<SourceProblem> {
-        let open_transaction_limit = self.settings.get()?.open_transaction_limit;
         let facts = self.facts.lock();
         if let Some((since_ms, why)) = &facts.failure
             && now_ms - since_ms >= SETTLED_MS
@@ -136,29 +218,28 @@ impl SourceHealth {
                 why: why.clone(),
             });
         }
-        let lags = facts.topics.iter().map(|one| facts.lag_ms(one, now_ms));
-        let behind_ms = lags.max().filter(|ms| *ms > MAX_LAG_MS)?;
-        let stalled = facts.stalled(now_ms);
-        let cause = stalled.first()?.cause(others, now_ms);
-        let why = format!("topic {} is behind: {cause}", names(stalled.into_iter()));
-        let is_tolerated = facts.is_blocked(now_ms)
-            && Duration::from_millis(behind_ms.unsigned_abs()) < open_transaction_limit;
-        let kind = match is_tolerated {
-            true => SourceProblemKind::Tolerated,
-            false => SourceProblemKind::Behind,
-        };
-        Some(SourceProblem { kind, why })
+        let is_behind = facts.topics.iter().any(|one| facts.is_behind(one, now_ms));
+        if !is_behind || facts.is_tolerated(self.open_transaction_limit_ms(), now_ms) {
+            return None;
+        }
+        let culprits = facts.culprits(now_ms);
+        let cause = facts.cause(culprits.first()?, others, now_ms);
+        Some(SourceProblem {
+            kind: SourceProblemKind::Behind,
+            why: format!("topic {} is behind: {cause}", names(culprits.into_iter())),
+        })
     }
 
     /// Why `/readyz` fails. Unlike the watchdog, it does not wait after a start, because the backlog may have any age.
     pub(super) fn not_ready(&self, others: &[String], now_ms: i64) -> Option<String> {
         if let Some(problem) = self.problem(others, now_ms) {
-            return (problem.kind != SourceProblemKind::Tolerated).then_some(problem.why);
+            return Some(problem.why);
         }
         let facts = self.facts.lock();
         let unknown = facts.topics.iter();
-        let topics = names(unknown.filter(|one| one.copied_until_ms.is_none()));
-        let may_be_behind = !topics.is_empty() && !facts.is_blocked(now_ms);
+        let topics = names(unknown.filter(|one| one.status.copied_until_ms.is_none()));
+        let may_be_behind =
+            !topics.is_empty() && !facts.is_tolerated(self.open_transaction_limit_ms(), now_ms);
         may_be_behind
             .then(|| format!("topic {topics} is not copied up to this instance's start yet"))
     }
@@ -169,63 +250,86 @@ fn names<'t>(topics: impl Iterator<Item = &'t TopicFacts>) -> String {
 }
 
 impl SourceFacts {
-    fn lag_ms(&self, topic: &TopicFacts, now_ms: i64) -> i64 {
-        now_ms - topic.copied_until_ms.unwrap_or(self.started_ms)
+    fn copied_ms(&self) -> Option<i64> {
+        let all = self.topics.iter();
+        all.map(|one| one.status.copied_until_ms).min().flatten()
     }
 
-    /// Do records wait only for an open transaction, or in the backlog that one has just left?
-    fn is_blocked(&self, now_ms: i64) -> bool {
-        self.topics
-            .iter()
-            .any(|one| now_ms - one.blocked_ms < SETTLED_MS)
-            && !self.topics.iter().any(TopicFacts::is_unknown)
+    fn is_behind(&self, topic: &TopicFacts, now_ms: i64) -> bool {
+        now_ms - topic.status.copied_until_ms.unwrap_or(self.started_ms) > MAX_LAG_MS
+    }
+
+    /// The time in which records may wait for an open transaction, or in the backlog that one has just left.
+    fn tolerated_wait(&self, limit_ms: i64) -> Option<Range<i64>> {
+        let blocked = self.blocked.as_ref()?;
+        let end_ms = blocked.start.saturating_add(limit_ms);
+        Some(blocked.start..end_ms.min(blocked.end + SETTLED_MS))
+    }
+
+    fn is_tolerated(&self, limit_ms: i64, now_ms: i64) -> bool {
+        self.tolerated_wait(limit_ms)
+            .is_some_and(|wait| wait.contains(&now_ms))
     }
 
     /// The topics that hold up the copier. All others wait for them, so a topic with a cause of its own is named alone.
-    fn stalled(&self, now_ms: i64) -> Vec<&TopicFacts> {
+    fn culprits(&self, now_ms: i64) -> Vec<&TopicFacts> {
         let all = || self.topics.iter();
-        let has_transaction =
-            |one: &&TopicFacts| matches!(one.delay, SourceDelay::OpenTransaction(_));
-        match all()
-            .find(|one| one.is_unknown())
-            .or(all().find(has_transaction))
-        {
+        let unknown = all().find(|one| one.status.error.is_some());
+        match unknown.or(all().find(|one| one.awaits_transaction())) {
             Some(topic) => vec![topic],
-            None => all()
-                .filter(|one| self.lag_ms(one, now_ms) > MAX_LAG_MS)
-                .collect(),
+            None => all().filter(|one| self.is_behind(one, now_ms)).collect(),
+        }
+    }
+
+    /// The text has no changing numbers, so that all instances report the same problem.
+    fn cause(&self, topic: &TopicFacts, others: &[String], now_ms: i64) -> String {
+        if let Some(error) = &topic.status.error {
+            format!("its progress is unknown: {error}")
+        } else if now_ms - self.sampled_ms >= SETTLED_MS {
+            "its brokers respond slowly, or not at all".to_owned()
+        } else if topic.awaits_transaction() {
+            let numbers = topic.status.open_transactions.iter().join(", ");
+            format!("on partition {numbers}, {OPEN_TRANSACTION}")
+        } else if !others.is_empty() {
+            format!(
+                "instance {} does not have the same --source-topic; restart all instances with the same settings",
+                others.join(", ")
+            )
+        } else {
+            "its backlog is not copied yet; if that lasts, look for a consumer quota or a slow broker, and at /readyz of the \
+             owner of partition 0"
+                .to_owned()
         }
     }
 }
 
 impl TopicFacts {
-    fn is_unknown(&self) -> bool {
-        matches!(self.delay, SourceDelay::Unknown(_))
+    /// Logs only the first of several failures in a row.
+    fn set_status(&mut self, mut status: TopicStatus) {
+        let (topic, before) = (&self.name, &self.status);
+        if let (None, Some(error)) = (&before.error, &status.error) {
+            tracing::warn!(
+                error,
+                topic,
+                "cannot find out how far the source topic was copied, retrying"
+            );
+        }
+        if let (None, Some(missing)) = (&before.missing, &status.missing) {
+            tracing::warn!(
+                topic,
+                "{}; the other sources go on",
+                missing.describe(topic)
+            );
+        }
+        status.copied_until_ms = status.copied_until_ms.or(before.copied_until_ms);
+        self.status = status;
     }
 
-    /// The text has no changing numbers, so that all instances report the same problem.
-    fn cause(&self, others: &[String], now_ms: i64) -> String {
-        match &self.delay {
-            SourceDelay::Unknown(error) => format!("its progress is unknown: {error}"),
-            _ if now_ms - self.sampled_ms >= SETTLED_MS => {
-                "its brokers respond slowly, or not at all".to_owned()
-            }
-            SourceDelay::OpenTransaction(partitions) => {
-                let numbers = Vec::from_iter(partitions.iter().map(i32::to_string));
-                format!(
-                    "an open transaction on partition {} holds back its records until its producer commits or aborts it, or \
-                     it times out; `kafka-transactions.sh` can find and abort it",
-                    numbers.join(", ")
-                )
-            }
-            SourceDelay::Backlog if !others.is_empty() => format!(
-                "instance {} does not have the same --source-topic; restart all instances with the same settings",
-                others.join(", ")
-            ),
-            SourceDelay::Backlog => "its backlog is not copied yet; if that lasts, look for a consumer quota or a slow broker, \
-                and at /readyz of the owner of partition 0"
-                .to_owned(),
-        }
+    /// Does the copier wait for an open transaction in this topic?
+    fn awaits_transaction(&self) -> bool {
+        let missing = self.status.missing.as_ref();
+        let mut blocked = self.status.open_transactions.iter();
+        blocked.any(|partition| missing.is_none_or(|part| !part.contains(Some(*partition))))
     }
 }
 
@@ -259,60 +363,103 @@ mod tests {
         )
     }
 
+    fn copied(second: i64) -> TopicStatus {
+        TopicStatus {
+            copied_until_ms: Some(START_MS + second * 1_000),
+            ..TopicStatus::default()
+        }
+    }
+
+    fn blocked() -> TopicStatus {
+        TopicStatus {
+            open_transactions: vec![3],
+            ..copied(0)
+        }
+    }
+
+    fn unknown() -> TopicStatus {
+        TopicStatus {
+            error: Some("no leader".into()),
+            ..TopicStatus::default()
+        }
+    }
+
     #[test]
     fn a_topic_that_is_behind_is_named_with_the_cause() {
-        use SourceDelay::{Backlog, OpenTransaction, Unknown};
-        let blocked = OpenTransaction(vec![3]);
         // The second of the last sample, and the present one.
-        for (delay, sampled, now, kind, cause) in [
-            (Backlog, 10, 10, "none", ""),
-            (Backlog, 11, 11, "Behind", "quota"),
-            (Backlog, 2, 11, "Behind", "respond slowly"),
-            (Unknown("no leader".into()), 11, 11, "Behind", "no leader"),
-            (
-                blocked.clone(),
-                11,
-                11,
-                "Tolerated",
-                "transaction on partition 3",
-            ),
-            (blocked, 120, 120, "Behind", "transaction on partition 3"),
+        for (status, sampled, now, cause) in [
+            (copied(0), 10, 10, "none"),
+            (copied(0), 11, 11, "quota"),
+            (copied(0), 2, 11, "respond slowly"),
+            (unknown(), 11, 11, "no leader"),
+            (blocked(), 119, 119, "none"),
+            (blocked(), 50, 60, "respond slowly"),
+            (blocked(), 120, 120, "on partition 3, an open transaction"),
         ] {
             let health = started();
-            health.set_delay(0, delay, START_MS + sampled * 1_000);
+            health.set_statuses(vec![status], START_MS + sampled * 1_000);
             let problem = problem_at(&health, &[], now);
-            assert!(problem.starts_with(kind), "{problem}");
             assert!(problem.contains(cause), "{problem}");
-            assert!(kind == "none" || problem.contains("topic audit"));
+            assert!(cause == "none" || problem.starts_with("Behind: topic audit"));
         }
     }
 
     #[test]
     fn of_several_topics_the_one_that_holds_up_the_others_is_named() {
-        use SourceDelay::{Backlog, OpenTransaction, Unknown};
-        let blocked = OpenTransaction(vec![3]);
-        let gone = Unknown("no leader".into());
         // Topic `a` is idle, and so is not behind.
-        for (delays, expected) in [
-            ([Backlog, Backlog, Backlog], "Behind: topic b, c is behind"),
-            ([Backlog, Backlog, blocked.clone()], "Tolerated: topic c is"),
-            ([Backlog, blocked, gone], "Behind: topic c is"),
+        for (b, c, expected) in [
+            (copied(0), copied(0), "Behind: topic b, c is behind"),
+            (copied(0), blocked(), "Behind: topic c is"),
+            (blocked(), unknown(), "Behind: topic c is"),
         ] {
             let health = started_with(&["a", "b", "c"]);
-            health.set_copied_until(0, START_MS + 11_000);
-            for (topic, delay) in delays.into_iter().enumerate() {
-                health.set_delay(topic, delay, START_MS + 11_000);
-            }
-            let problem = problem_at(&health, &[], 11);
+            health.set_statuses(vec![copied(200), b, c], START_MS + 200_000);
+            let problem = problem_at(&health, &[], 200);
             assert!(problem.starts_with(expected), "{problem}");
         }
+    }
+
+    #[test]
+    fn a_wait_for_a_transaction_is_tolerated_until_its_backlog_can_be_copied() {
+        let health = started();
+        health.set_statuses(vec![blocked()], START_MS + 45_000);
+        health.set_statuses(vec![copied(45)], START_MS + 46_000);
+        assert_eq!(
+            health.progress().tolerated_wait,
+            Some(START_MS..START_MS + 50_000)
+        );
+    }
+
+    #[test]
+    fn a_missing_partition_is_named_and_is_no_outage() {
+        let health = started();
+        let status = TopicStatus {
+            open_transactions: vec![3],
+            missing: Some(MissingRecords {
+                partitions: Some(vec![3]),
+                cause: "it hangs".to_owned(),
+                since_ms: None,
+            }),
+            ..copied(200)
+        };
+        health.set_statuses(vec![status], START_MS + 200_000);
+        assert_eq!(problem_at(&health, &[], 200), "none");
+        assert_eq!(
+            health.missing()[0].1,
+            "partition 3 of topic audit has stalled: it hangs"
+        );
+        let progress = health.progress();
+        assert_eq!(
+            (progress.missing_since_ms, progress.tolerated_wait),
+            (Some(START_MS), None)
+        );
     }
 
     #[test]
     fn an_instance_with_other_sources_is_named_once_records_wait() {
         let health = started();
         let others = ["b".to_owned()];
-        health.set_delay(0, SourceDelay::Backlog, START_MS + 10_000);
+        health.set_statuses(vec![copied(0)], START_MS + 10_000);
         assert_eq!(problem_at(&health, &others, 10), "none");
         assert!(problem_at(&health, &others, 11).contains("instance b"));
     }
@@ -324,12 +471,16 @@ mod tests {
         let health = started();
         assert!(!is_ready(&health));
         assert_eq!(problem_at(&health, &[], 1), "none");
-        health.set_copied_until(0, START_MS);
+        health.set_statuses(vec![copied(0)], START_MS);
         assert!(is_ready(&health));
 
-        let blocked = started();
-        blocked.set_delay(0, SourceDelay::OpenTransaction(vec![0]), START_MS);
-        assert!(is_ready(&blocked));
+        let health = started();
+        let status = TopicStatus {
+            copied_until_ms: None,
+            ..blocked()
+        };
+        health.set_statuses(vec![status], START_MS);
+        assert!(is_ready(&health));
     }
 
     #[test]

@@ -145,6 +145,9 @@ pub(crate) struct InstanceAgents {
     interrupted_ms: i64,
     /// The time up to which all its partitions have processed their reports; `None` if that is not known.
     complete_until_ms: Option<i64>,
+    /// For how long the copier has waited for an ordinary transaction, in ms. That does not count as being behind.
+    #[serde(default)]
+    pub(super) tolerated_ms: i64,
 }
 
 /// A time in the future is from before the clock was set back. It is no sign of life.
@@ -198,6 +201,7 @@ impl InstanceAgents {
             started_ms,
             interrupted_ms,
             complete_until_ms: Some(now_ms),
+            tolerated_ms: 0,
         }
     }
 
@@ -305,7 +309,13 @@ impl InstanceAgents {
         self.started_ms = self.started_ms.min(other.started_ms);
         self.interrupted_ms = self.interrupted_ms.max(other.interrupted_ms);
         self.add_progress(other.complete_until_ms);
+        self.tolerated_ms = self.tolerated_ms.max(other.tolerated_ms);
         self
+    }
+
+    fn behind_ms(&self, now_ms: i64) -> Option<i64> {
+        let lag_ms = now_ms.saturating_sub(self.complete_until_ms?);
+        Some(lag_ms.saturating_sub(self.tolerated_ms).max(0))
     }
 
     /// The time since the last interruption for which all reports are processed.
@@ -380,7 +390,7 @@ impl AgentList {
             .flatten()
             .fold(nothing, InstanceAgents::merge);
         let partial = lacks_instance || all.partitions.len() < partitions as usize;
-        let behind_ms = all.complete_until_ms.map(|ms| now_ms.saturating_sub(ms));
+        let behind_ms = all.behind_ms(now_ms);
         // In a past state, an agent can be alone only because the reports of the others still wait.
         let is_current = behind_ms.is_some_and(|ms| ms <= MAX_LAG_MS);
         let is_planned = all.alerting.is_planned(now_ms);

@@ -23,7 +23,7 @@ use streams::instance::query::LocalTask;
 use voting::agents::{activity::AgentActivity, mutes_in, silences_in};
 
 use crate::{
-    cluster::ClusterError,
+    cluster::{Cluster, ClusterError},
     objects::{ObjectError, ObjectResult, ObjectService},
 };
 
@@ -35,16 +35,17 @@ pub(crate) mod keys;
 pub(crate) mod list;
 pub(crate) mod monitor;
 mod planned_work;
-pub(crate) mod replicas;
 mod roster;
 pub(crate) mod senders;
 mod skips;
+pub(crate) mod topic_faults;
 
 use absence::AgentAbsences;
 pub(crate) use alerting::AgentsNeeded;
 use alerting::{AlertingFacts, Condition};
 use list::{AgentList, AgentRules, InstanceAgents};
 use roster::Roster;
+use topic_faults::TopicFaults;
 
 /// Path at which an instance answers with its [`InstanceAgents`].
 pub(crate) const INTERNAL_PATH: &str = "/v1/internal/agents";
@@ -66,8 +67,7 @@ pub(crate) struct AgentService {
     absences: Mutex<AgentAbsences>,
     /// As of the last list that this instance has put together.
     roster: Mutex<Roster>,
-    /// The warning about topics with too few replicas, if there are any.
-    few_replicas: Mutex<Option<String>>,
+    pub(crate) topic_faults: Arc<TopicFaults>,
 }
 
 impl AgentService {
@@ -93,7 +93,7 @@ impl AgentService {
             was_planned: AtomicBool::new(false),
             absences: Mutex::default(),
             roster: Mutex::default(),
-            few_replicas: Mutex::default(),
+            topic_faults: Arc::default(),
         }
     }
 
@@ -167,6 +167,7 @@ impl AgentService {
         let started_ms =
             list::unless_ahead(Some(self.started_ms), now_ms).unwrap_or(interrupted_ms);
         let mut known = InstanceAgents::new(started_ms, interrupted_ms, now_ms);
+        known.tolerated_ms = now_ms - query.expected_until_ms(now_ms);
         let tasks = query.local_tasks();
         let mut facts = self.alerting_facts(&tasks, now_ms);
         for task in tasks {
@@ -220,9 +221,7 @@ impl AgentService {
                 now_ms,
             );
         }
-        if let Some(which) = self.few_replicas.lock().as_deref() {
-            facts.add(&Condition::FewReplicas { which }, now_ms);
-        }
+        self.topic_faults.add_to(&mut facts, now_ms);
         let paces = self.activity.regular_agents(now_ms);
         for (agent_id, fates) in self.activity.fates().iter(now_ms) {
             facts.add_reports(agent_id, fates, paces.get(agent_id).copied(), now_ms);
@@ -235,9 +234,7 @@ impl AgentService {
         facts.has_logs = self.senders.has_recent_log(now_ms);
         facts.add_writes(&self.objects.writer.abandoned.lock(), now_ms);
         let cluster = &self.objects.cluster;
-        for (topic, fates) in cluster.source.losses.lock().iter() {
-            facts.add_copies(topic, fates, now_ms);
-        }
+        add_topic_facts(&mut facts, cluster, now_ms);
         for table in cluster.tables.statuses() {
             if let Some(why) = &table.error {
                 let (instance, file) = (&view.instance, &table.file);
@@ -250,9 +247,6 @@ impl AgentService {
                     now_ms,
                 );
             }
-        }
-        if let Some(problem) = cluster.source_problem() {
-            facts.add_source_problem(&problem, now_ms);
         }
         facts
     }
@@ -271,6 +265,22 @@ impl AgentService {
         self.objects
             .execute_on_all_partitions(deadline, command)
             .await
+    }
+}
+
+/// Adds the records that topics have lost, and what holds up those of the source topics.
+fn add_topic_facts(facts: &mut AlertingFacts, cluster: &Cluster, now_ms: i64) {
+    for (topic, loss) in &cluster.query.losses().by_topic() {
+        facts.add(&Condition::RecordsLost { topic, loss }, now_ms);
+    }
+    for (topic, fates) in cluster.source.losses.lock().iter() {
+        facts.add_copies(topic, fates, now_ms);
+    }
+    for (topic, why) in &cluster.source.missing() {
+        facts.add(&Condition::SourceStalled { topic, why }, now_ms);
+    }
+    if let Some(problem) = cluster.source_problem() {
+        facts.add_source_problem(&problem, now_ms);
     }
 }
 

@@ -4,7 +4,6 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, OnceLock},
-    time::{Duration, Instant},
 };
 
 use common::{
@@ -16,6 +15,7 @@ use common::{
 use parking_lot::Mutex;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use streams::task::fates::Fates;
+use tokio::sync::oneshot;
 use voting::agents::signatures::Keyring;
 
 use super::{
@@ -24,9 +24,6 @@ use super::{
     producers::{Producers, Record, Written},
 };
 use crate::cluster::position::RecordPosition;
-
-/// If a client leaves sooner than this, Kafka works, and stores its reports nevertheless.
-const SLOW_WRITE: Duration = Duration::from_secs(1);
 
 pub(crate) struct ReportsWriter {
     producers: Arc<Producers>,
@@ -37,23 +34,32 @@ pub(crate) struct ReportsWriter {
     partitions: u32,
     /// The registered form of each schema in [`COMMAND_SCHEMAS`](common::schema::COMMAND_SCHEMAS).
     command_schemas: Vec<Arc<Schema>>,
-    /// The writes of reports whose clients have stopped waiting, and so got no 503.
-    pub(crate) abandoned: Mutex<Fates>,
+    /// The failed writes of reports whose clients had stopped waiting, and so got no 503.
+    pub(crate) abandoned: Arc<Mutex<Fates>>,
 }
 
-/// Notes a loss if it is dropped before Kafka has answered.
-struct PendingWrite<'w> {
-    abandoned: &'w Mutex<Fates>,
-    /// `None` once Kafka has answered.
-    began: Option<Instant>,
+/// The writes of one request that Kafka has not answered yet.
+struct PendingWrites<'w> {
+    /// For each partition: where the results arrive, and the indexes of its records in the request.
+    writes: Vec<(oneshot::Receiver<Vec<Written>>, Vec<usize>)>,
+    /// Takes the failures that come after this was dropped.
+    abandoned: Option<&'w Arc<Mutex<Fates>>>,
 }
 
-impl Drop for PendingWrite<'_> {
+impl Drop for PendingWrites<'_> {
     fn drop(&mut self) {
-        if self.began.is_some_and(|at| at.elapsed() > SLOW_WRITE) {
-            let reason = "the client has stopped waiting for Kafka";
-            self.abandoned.lock().lost(reason, now_ms());
-        }
+        let Some(abandoned) = self.abandoned.filter(|_| !self.writes.is_empty()) else {
+            return;
+        };
+        let (abandoned, writes) = (Arc::clone(abandoned), std::mem::take(&mut self.writes));
+        tokio::spawn(async move {
+            for (results, _) in writes {
+                let results = results.await.unwrap_or_default();
+                if let Some(error) = results.into_iter().find_map(Result::err) {
+                    abandoned.lock().lost(&error.to_string(), now_ms());
+                }
+            }
+        });
     }
 }
 
@@ -83,7 +89,7 @@ impl ReportsWriter {
             max_record_bytes,
             partitions,
             command_schemas,
-            abandoned: Mutex::default(),
+            abandoned: Arc::default(),
         }
     }
 
@@ -99,7 +105,7 @@ impl ReportsWriter {
 
     /// Writes an encoded command or report about an object.
     pub(super) async fn send(&self, object_id: &str, value: &[u8]) -> ObjectResult<RecordPosition> {
-        let delivery = self.write_all(&[(object_id, value)]).await.pop();
+        let delivery = self.write_all(&[(object_id, value)], None).await.pop();
         let delivery = delivery.unwrap_or(Err(KafkaError::Canceled));
         position(delivery.inspect_err(|error| {
             let object_id = &*hide_queries(object_id);
@@ -112,12 +118,7 @@ impl ReportsWriter {
         &self,
         records: &[(&str, &[u8])],
     ) -> Vec<ObjectResult<RecordPosition>> {
-        let mut pending = PendingWrite {
-            abandoned: &self.abandoned,
-            began: Some(Instant::now()),
-        };
-        let deliveries = self.write_all(records).await;
-        pending.began = None;
+        let deliveries = self.write_all(records, Some(&self.abandoned)).await;
         let mut errors = deliveries.iter().filter_map(|one| one.as_ref().err());
         if let Some(error) = errors.next() {
             let reports = 1 + errors.count();
@@ -126,7 +127,12 @@ impl ReportsWriter {
         deliveries.into_iter().map(position).collect()
     }
 
-    async fn write_all(&self, records: &[(&str, &[u8])]) -> Vec<Written> {
+    /// For `abandoned`, see [`PendingWrites`].
+    async fn write_all(
+        &self,
+        records: &[(&str, &[u8])],
+        abandoned: Option<&Arc<Mutex<Fates>>>,
+    ) -> Vec<Written> {
         let mut groups = BTreeMap::<u32, Vec<usize>>::new();
         for (index, (id, _)) in records.iter().enumerate() {
             // Choose the partition here. The producer would also use partitions that were added to the topic later.
@@ -139,10 +145,12 @@ impl ReportsWriter {
         }));
         let mut all = Vec::from_iter(records.iter().map(|_| Err(KafkaError::Canceled)));
         // Wait for the last partition first. Otherwise, this task would be woken for each one.
-        for (results, indexes) in writes.into_iter().rev() {
-            for (index, result) in indexes.into_iter().zip(results.await.unwrap_or_default()) {
-                all[index] = result;
+        let mut pending = PendingWrites { writes, abandoned };
+        while let Some((results, indexes)) = pending.writes.last_mut() {
+            for (index, result) in indexes.iter().zip(results.await.unwrap_or_default()) {
+                all[*index] = result;
             }
+            pending.writes.pop();
         }
         all
     }

@@ -26,7 +26,7 @@ use super::{
 use crate::{
     api::{context::ScenarioApp, routes},
     cluster::Cluster,
-    health::{AgentService, checkpoint, monitor, replicas, senders::SenderLog},
+    health::{AgentService, checkpoint, monitor, senders::SenderLog},
     intake::copier::ForScenario,
     intake::{admission::Admission, requests::RequestIntake},
     objects::{
@@ -187,8 +187,7 @@ fn start_duties(app: &ScenarioApp, host: &Host<ScenarioApp>, tasks: &mut JoinSet
         host.settings.kafka.clone(),
         host.application_id.clone(),
     ));
-    tasks.spawn(replicas::run(
-        Arc::clone(&app.agents),
+    tasks.spawn(Arc::clone(&app.agents.topic_faults).watch(
         host.settings.kafka.clone(),
         host.application_id.clone(),
         host.settings.application.replication_factor,

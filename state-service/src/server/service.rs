@@ -12,6 +12,7 @@ use engine::service::{
     Service,
     hosted::{HostedService, SignatureCheck},
 };
+use futures_util::future::OptionFuture;
 use streams::instance::Instance;
 use voting::agents::signatures::Keyring;
 
@@ -19,6 +20,7 @@ use super::{config::Common, host::Host, launcher::Launcher, source_topic::FoundS
 use crate::{
     api::{context::ValueApp, values},
     cluster::Cluster,
+    health::topic_faults::TopicFaults,
     intake::{
         copier::{ForService, TopicCopier},
         sources::Sources,
@@ -49,11 +51,19 @@ pub(crate) async fn run<S: Service>(
     .await?;
     let copier = OnceLock::new();
     let starting = prepare::<S>(settings, sources, &host, &copier);
-    let copy = async |_| match copier.get() {
-        Some(copier) => match copier.run().await {},
-        None => std::future::pending().await,
+    let duties = async |_| {
+        // A service has no watchdog, so this only restores the timestamps.
+        let watch = Arc::new(TopicFaults::default()).watch(
+            host.settings.kafka.clone(),
+            host.application_id.clone(),
+            host.settings.application.replication_factor,
+        );
+        tokio::join!(
+            watch,
+            OptionFuture::from(copier.get().map(TopicCopier::run))
+        );
     };
-    let result = host.run(starting, copy).await;
+    let result = host.run(starting, duties).await;
     host.close().await;
     result
 }

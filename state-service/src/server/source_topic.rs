@@ -8,6 +8,7 @@ use common::{
     process::time::now_ms,
     schema::{self, DeadLetter},
 };
+use futures_util::future::select_ok;
 use streams::task::source_position::SourcePosition;
 
 use super::host::Host;
@@ -19,14 +20,15 @@ use crate::{
     },
 };
 
-/// Source topics that exist, before the instance has started.
+/// Source topics of which at least one exists, before the instance has started.
 pub(crate) struct FoundSources {
     pub(crate) sources: Arc<Sources>,
     positions: Encoder<SourcePosition>,
 }
 
 impl FoundSources {
-    /// Registers the schema of positions, and waits for the topics. `None` if there are no source topics.
+    /// Registers the schema of positions, and waits for one of the topics. The watchdog names those that stay missing.
+    /// `None` if there are no source topics.
     pub(crate) async fn wait_for<A>(
         sources: Sources,
         host: &Host<A>,
@@ -45,10 +47,12 @@ impl FoundSources {
             .settings
             .kafka
             .client(&name_of_copier(&host.application_id));
-        for topic in sources.topics() {
-            host.wait_for(format!("waiting for topic {topic}"));
-            topics::wait_for_source(&client, &topic).await?;
-        }
+        let names = sources.topics();
+        host.wait_for(format!("waiting for topic {}", names.join(" or ")));
+        let waits = names
+            .iter()
+            .map(|topic| Box::pin(topics::wait_for_source(&client, topic)));
+        drop(select_ok(waits).await?);
         Ok(Some(Self {
             sources: Arc::new(sources),
             positions,

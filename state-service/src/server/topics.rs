@@ -10,8 +10,8 @@ use common::kafka::{
     access::Operation,
     permissions::{MissingAcls, Need, Resource},
     topics::{
-        BROKER_TIMESTAMPS, ExistingTopic, LARGE_RECORDS, SMALL_SEGMENTS, TopicAdmin, TopicNames,
-        TopicSpec,
+        BROKER_TIMESTAMPS, ExistingTopic, LARGE_RECORDS, SMALL_SEGMENTS, Timestamps, TopicAdmin,
+        TopicNames, TopicSpec,
     },
 };
 use common::process::config::program;
@@ -92,7 +92,10 @@ impl RequiredTopics<'_> {
         }
         let (manifest, mut origin, mut layout) = found?;
         // The partitions' clocks, retention and replays depend on these timestamps.
-        topics.set_broker_timestamps(&self.names.reports).await?;
+        match topics.set_broker_timestamps(&self.names.reports).await? {
+            Timestamps::OfBrokers => {}
+            Timestamps::Unsupported(why) | Timestamps::NotAllowed(why) => tracing::warn!("{why}"),
+        }
         if let Some(warning) = topics.too_few_replicas(self.application_id, self.replication) {
             tracing::warn!("{warning}");
         }

@@ -32,6 +32,7 @@ use crate::{
     worker::{
         ProcessorFactory, WorkerEvent,
         copy_progress::CopyProgress,
+        losses::LossLog,
         schedule::CommitWaiters,
         watchdog::{self, Pulse},
     },
@@ -116,7 +117,7 @@ pub struct InstanceOptions {
     /// Send fewer requests under a lasting load: fetches wait for more records, and a task commits once a second unless it has
     /// outputs or a request [waits for it](Query::wait_until_applied).
     pub adapts_to_load: bool,
-    /// Do records come from another topic? Then time passes only as far as [`Query::set_copied_until`] says.
+    /// Do records come from another topic? Then time passes only as far as [`Query::set_source_progress`] says.
     pub awaits_copies: bool,
 }
 
@@ -166,6 +167,7 @@ impl Instance {
             layout: Arc::default(),
             complete: Arc::default(),
             copied: CopyProgress::new(options.awaits_copies),
+            losses: LossLog::default(),
             waiters: CommitWaiters::default(),
             states_id: query::TopicId::default(),
         };

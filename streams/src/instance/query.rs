@@ -26,8 +26,8 @@ use crate::{
     restore::RestoreProgress,
     store::Store,
     worker::{
-        commit::CommitBarrier, copy_progress::CopyProgress, schedule::CommitWaiters,
-        time::CompleteTimes,
+        SourceProgress, commit::CommitBarrier, copy_progress::CopyProgress, losses::LossLog,
+        schedule::CommitWaiters, time::CompleteTimes,
     },
 };
 
@@ -164,6 +164,7 @@ pub struct Query {
     pub(crate) layout: Arc<AtomicU8>,
     pub(crate) complete: CompleteTimes,
     pub(crate) copied: CopyProgress,
+    pub(crate) losses: LossLog,
     pub(crate) waiters: CommitWaiters,
     pub(crate) states_id: TopicId,
 }
@@ -219,14 +220,29 @@ impl Query {
     #[must_use]
     pub fn complete_until_ms(&self, partition: u32) -> Option<i64> {
         let at_ms = self.complete.lock().get(&partition).copied();
-        let at_ms = at_ms.min(self.copied.copied_ms());
+        let at_ms = at_ms.min(self.copied.sources().copied_ms);
         at_ms.filter(|_| self.tasks.read().contains_key(&partition))
     }
 
-    /// Says up to which time the records of the source topic were copied, in ms since 1970. No partition is complete beyond
-    /// that time. Only for an instance that [awaits copies](super::InstanceOptions::awaits_copies).
-    pub fn set_copied_until(&self, at_ms: i64) {
-        self.copied.set_copied(at_ms);
+    /// The time up to which a state must be complete to count as current, in ms since 1970. That is `now_ms`, unless the copier
+    /// waits for an ordinary transaction.
+    #[must_use]
+    pub fn expected_until_ms(&self, now_ms: i64) -> i64 {
+        let wait = self.copied.sources().tolerated_wait;
+        wait.filter(|wait| wait.contains(&now_ms))
+            .map_or(now_ms, |wait| wait.start)
+    }
+
+    /// Says how far the source topics were copied. No partition is complete beyond that time. Only for an instance that
+    /// [awaits copies](super::InstanceOptions::awaits_copies).
+    pub fn set_source_progress(&self, progress: SourceProgress) {
+        self.copied.set_sources(progress);
+    }
+
+    /// The records that Kafka has lost, as far as this instance has noticed.
+    #[must_use]
+    pub fn losses(&self) -> &LossLog {
+        &self.losses
     }
 
     /// The time up to which the misplaced records of a partition have reached their own partitions, in ms since 1970.

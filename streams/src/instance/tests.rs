@@ -37,6 +37,7 @@ impl TestInstance {
             layout: Arc::new(OBJECT_LAYOUT.into()),
             complete: Arc::new(parking_lot::Mutex::new([(0, i64::MAX)].into())),
             copied: CopyProgress::default(),
+            losses: Default::default(),
             waiters: Default::default(),
             states_id: Default::default(),
         };

@@ -27,6 +27,7 @@ use crate::{
     worker::{
         self, WorkerCommand, WorkerSettings,
         commit::{CommitBarrier, CommitSignal, LastOutputs},
+        losses::LossLog,
         time::TimeSettings,
         watchdog::Pulse,
     },
@@ -51,6 +52,7 @@ pub(super) struct Workers<P> {
     renewed: BTreeMap<u32, mpsc::Sender<bool>>,
     last_outputs: Arc<LastOutputs>,
     layout: Arc<AtomicU8>,
+    losses: LossLog,
     shared: worker::WorkerOptions,
     stop_now: Arc<AtomicBool>,
     /// Current number of partitions of the input topic. It is larger than [`InstanceSettings::partitions`], the number of
@@ -79,6 +81,7 @@ impl<P: TaskProcessor> Workers<P> {
             renewed: BTreeMap::new(),
             last_outputs: Arc::default(),
             layout: Arc::clone(&query.layout),
+            losses: query.losses.clone(),
             shared: worker::WorkerOptions {
                 adapts_to_load: options.adapts_to_load,
                 has_no_standbys: settings.rules.standbys == 0,
@@ -128,6 +131,7 @@ impl<P: TaskProcessor> Workers<P> {
             factory: Arc::clone(&instance.factory),
             lookup: instance.lookup.clone(),
             last_outputs: Arc::clone(&self.last_outputs),
+            losses: self.losses.clone(),
             committed: tasks.on_commit(),
             renewed: Arc::new(move |answer| {
                 drop(report.send(ControllerMessage::Renewed(number, answer)));

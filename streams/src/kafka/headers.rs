@@ -2,6 +2,7 @@
 
 use std::{
     ffi::{CStr, CString},
+    num::NonZeroI64,
     str::FromStr,
 };
 
@@ -9,6 +10,10 @@ use common::avro::wire::{ORIGINAL_SCHEMA_HEADER, SCHEMA_HEADER, SchemaRef};
 
 /// The header with the timestamp of the record that was copied or forwarded, in ms since 1970, as decimal digits.
 pub const ORIGINAL_TIME: &CStr = c"shared-state.time";
+/// The header with [`Original::missing_since_ms`], as decimal digits.
+pub const MISSING_SINCE: &CStr = c"shared-state.missing-since";
+/// The header that a copy has if [its time is estimated](Original::is_estimated), with the value `true`.
+pub const ESTIMATED_TIME: &CStr = c"shared-state.time-is-estimated";
 /// The header with the partition from which a report was forwarded, as decimal digits.
 pub(crate) const ORIGINAL_PARTITION: &CStr = c"shared-state.partition";
 /// The header with the key that a record had before it was forwarded under another one.
@@ -51,12 +56,16 @@ impl RecordHeaders for Option<(&CStr, &[u8])> {
 
 /// What the headers of a copy say about its original. A copy is a record that an instance has forwarded from another partition,
 /// or copied from a source topic.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Original {
     /// When it was written, in ms since 1970.
     pub at_ms: i64,
     /// The partition of the reports topic that has it; `None` for a source topic. Copies with the same one arrive in order.
     pub partition: Option<u32>,
+    /// Set if the copier has gone on without a partition of a source topic, whose records are missing since this time.
+    pub missing_since_ms: Option<NonZeroI64>,
+    /// May `at_ms` be far from the truth, because the original has no reliable time?
+    pub is_estimated: bool,
 }
 
 impl Original {
@@ -66,6 +75,8 @@ impl Original {
         Some(Self {
             at_ms: number(header(ORIGINAL_TIME)?)?,
             partition: header(ORIGINAL_PARTITION).and_then(number),
+            missing_since_ms: header(MISSING_SINCE).and_then(number),
+            is_estimated: header(ESTIMATED_TIME).is_some(),
         })
     }
 }
@@ -124,6 +135,12 @@ impl Headers {
             && let Some(partition) = original.partition
         {
             self.set_once(ORIGINAL_PARTITION, Some(partition.to_string().into()));
+        }
+        if let Some(since_ms) = original.missing_since_ms {
+            self.set_once(MISSING_SINCE, Some(since_ms.to_string().into()));
+        }
+        if original.is_estimated {
+            self.set_once(ESTIMATED_TIME, Some(b"true".into()));
         }
         self.set_once(ORIGINAL_TIME, Some(original.at_ms.to_string().into()));
     }

@@ -5,6 +5,7 @@
 //!
 //! A copy takes effect at the time of its original, which is earlier than the clock. So each tick also says until when all
 //! copies have arrived. While copied votes count in a partition, its timers follow that time instead of the clock.
+//! If the copier goes on without a partition of a source topic, ticks and copies say since when its records are missing.
 
 use std::ops::Range;
 
@@ -34,6 +35,9 @@ pub struct Tick {
     /// The copies of all records before this time precede the tick. `None` stands for the time of the tick.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied_until_ms: Option<i64>,
+    /// Set if `copied_until_ms` leaves out a partition of a source topic, whose records are missing since this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_since_ms: Option<i64>,
 }
 
 impl Tick {
@@ -78,6 +82,9 @@ pub struct LogClock {
     /// The clock's row has this at its end.
     #[serde(skip)]
     pub(super) copies: CopyTimes,
+    /// The last time in which records of a source topic were missing. The clock's row has this after `copies`, if it is set.
+    #[serde(skip)]
+    pub(super) missing: Option<Range<i64>>,
 }
 
 /// How far the copies for a partition have come.
@@ -119,6 +126,24 @@ impl LogClock {
         let undecided_ms = starts.find(|at_ms| (*at_ms..=at_ms + MAX_GAP_MS).contains(&said_ms));
         let complete_ms = undecided_ms.unwrap_or(said_ms);
         self.copies.complete_ms = self.copies.complete_ms.max(complete_ms);
+        if let Some(since_ms) = tick.missing_since_ms {
+            self.note_missing(since_ms);
+        }
+    }
+
+    /// Notes that records of a source topic are still missing. The latest start counts, because any vote from before it may
+    /// have been renewed by a missing record.
+    pub(crate) fn note_missing(&mut self, since_ms: i64) {
+        let known = self.missing_at(self.now_ms);
+        let known_ms = known.map_or(i64::MIN, |time| time.start);
+        self.missing = Some(since_ms.max(known_ms).min(self.now_ms)..self.now_ms);
+    }
+
+    /// The time in which records of a source topic were missing, if it began before `at_ms`, and is still remembered then.
+    #[inline]
+    pub fn missing_at(&self, at_ms: i64) -> Option<&Range<i64>> {
+        let missing = self.missing.as_ref();
+        missing.filter(|time| time.start < at_ms && at_ms < remembered_until_ms(time))
     }
 
     /// The earliest time at which a copy takes effect whose original was written at `written_ms`.
@@ -215,6 +240,8 @@ impl LogClock {
     /// Removes the outages that have no effect from `at_ms` on.
     pub(crate) fn forget_outages(&mut self, at_ms: i64) {
         self.outages.retain(|one| at_ms < remembered_until_ms(one));
+        self.missing
+            .take_if(|time| at_ms >= remembered_until_ms(time));
     }
 }
 
@@ -235,6 +262,7 @@ mod tests {
         issued_at_ms: 1_700_000_000_000,
         repeats: true,
         copied_until_ms: None,
+        missing_since_ms: None,
     };
 
     #[test]
@@ -341,6 +369,7 @@ mod tests {
     fn the_header_of_a_tick_is_text() {
         let tick = Tick {
             copied_until_ms: Some(7),
+            missing_since_ms: Some(3),
             ..FIRST
         };
         let text = tick.to_json();

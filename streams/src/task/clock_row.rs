@@ -93,10 +93,11 @@ impl ClockRow {
         match bytes {
             // A row may end before its last four fields, or before what follows them. Zeros give them their defaults.
             [LAYOUT, rest @ ..] => {
-                let parts = postcard::from_bytes(&[rest, &[0; 9]].concat());
-                let (mut row, _, meaning, copies): (Self, Unused, _, _) =
+                let parts = postcard::from_bytes(&[rest, &[0; 11]].concat());
+                let (mut row, _, meaning, copies, _, missing): (Self, Unused, _, _, u8, _) =
                     parts.map_err(|e| e.to_string())?;
                 row.clock.copies = copies;
+                row.clock.missing = missing;
                 row.rules_meaning = meaning;
                 let mut own = Vec::new();
                 row.encode(&mut own);
@@ -107,7 +108,7 @@ impl ClockRow {
         }
     }
 
-    /// Appends the row to `out`. Its last byte identifies the release, because another one may decide by other rules.
+    /// Appends the row to `out`. It has a byte that identifies the release, because another one may decide by other rules.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(LAYOUT);
         postcard::to_extend(
@@ -118,9 +119,13 @@ impl ClockRow {
                 self.clock.copies,
                 OBJECT_LAYOUT,
             ),
-            out,
+            &mut *out,
         )
         .unwrap_or_else(|error| unreachable!("a row serialises: {error}"));
+        if self.clock.missing.is_some() {
+            postcard::to_extend(&self.clock.missing, out)
+                .unwrap_or_else(|error| unreachable!("a time serialises: {error}"));
+        }
     }
 
     /// The rules by which the partition was last processed.
@@ -154,4 +159,16 @@ fn a_row_without_the_progress_of_copies_is_of_an_earlier_release() {
     let mut earlier = vec![LAYOUT];
     postcard::to_extend(&(&row, Unused::new(), row.rules_meaning), &mut earlier).unwrap();
     assert!(ClockRow::decode(&earlier).unwrap().is_of_earlier_release);
+}
+
+#[test]
+fn the_time_of_missing_records_is_stored_after_all_that_the_previous_release_reads() {
+    let mut row = ClockRow::default();
+    row.clock.advance(9_000);
+    let [mut plain, mut with_missing] = [Vec::new(), Vec::new()];
+    row.encode(&mut plain);
+    row.clock.note_missing(2_000);
+    row.encode(&mut with_missing);
+    assert!(with_missing.starts_with(&plain));
+    assert_eq!(ClockRow::decode(&with_missing).unwrap(), row);
 }

@@ -156,6 +156,7 @@ impl<P: TaskProcessor> Task<P> {
         Original {
             at_ms: timestamp_ms.unwrap_or(self.time.clock.now_ms),
             partition: dates_copies.then_some(from),
+            ..Original::default()
         }
     }
 

@@ -13,6 +13,7 @@ pub(super) fn tick_in_datum(datum: &[u8]) -> Option<Tick> {
         issued_at_ms,
         repeats,
         copied_until_ms: None,
+        missing_since_ms: None,
     })
 }
 

@@ -70,7 +70,7 @@ mod time;
 pub mod timers;
 mod undo;
 
-pub use crate::kafka::headers::{ORIGINAL_TIME, Original};
+pub use crate::kafka::headers::{ESTIMATED_TIME, MISSING_SINCE, ORIGINAL_TIME, Original};
 pub use dead_letter::{count_dead_letter, is_truncated, letter as dead_letter};
 pub use epoch_size::EpochSize;
 

@@ -129,6 +129,12 @@ impl<P: TaskProcessor> Task<P> {
             if self.time.clock.awaits_copies() && self.has_pending_change() {
                 return Ok(Some(RecordWait::DueWork));
             }
+            // So does that of a timer, on whether records are missing.
+            if matches!(&own, OwnRecord::Tick(tick) if tick.missing_since_ms.is_some())
+                && !self.finish_due_work()?
+            {
+                return Ok(Some(RecordWait::DueWork));
+            }
             self.take_own_record(own)?;
             self.pass(record);
             return Ok(None);
@@ -162,13 +168,21 @@ impl<P: TaskProcessor> Task<P> {
     /// until that is done.
     #[inline(never)]
     pub fn prepare_for_copy(&mut self, original: Original) -> Result<Option<RecordWait>, Failure> {
-        let has_work = |task: &Self| task.has_due_timers() || task.has_pending_change();
-        if has_work(self) && self.fire_due()? && has_work(self) {
+        if !self.finish_due_work()? {
             return Ok(Some(RecordWait::DueWork));
         }
         self.forget_before(self.time.clock.complete_ms());
         self.time.clock.note_copy(original.at_ms);
+        if let Some(since_ms) = original.missing_since_ms {
+            self.time.clock.note_missing(since_ms.get());
+        }
         Ok(None)
+    }
+
+    /// Does a batch of the work in the background. Returns whether all of it is done.
+    fn finish_due_work(&mut self) -> Result<bool, Failure> {
+        let has_work = |task: &Self| task.has_due_timers() || task.has_pending_change();
+        Ok(!(has_work(self) && self.fire_due()? && has_work(self)))
     }
 
     /// Checks the record's key, its size, its frame, and whether it is on the right partition.

@@ -14,13 +14,13 @@ use serde::{Deserialize, Serialize};
 use super::{intake::InputRecord, stores::NamedKey};
 use crate::store::Store;
 
-/// The name of the store with a row for each copied topic.
+/// The name of the store with a row for each copied topic and partition.
 pub const STORE: &str = "source";
 
 /// The record with the schema [`SOURCE_POSITION`], and the stored row as JSON.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourcePosition {
-    /// The name of the input topic.
+    /// The name of the input topic, or of one of its partitions, as in `topic/3`.
     pub topic: String,
     /// Kafka's id of the topic, which changes if the topic is created again.
     pub topic_id: Option<String>,
@@ -46,7 +46,7 @@ impl SourcePosition {
         SCHEMA.as_ref()?.read(wire::split(value).ok()?.1).ok()
     }
 
-    /// The committed position in `topic`. `store` is that of partition 0.
+    /// The committed position with the name `topic`. `store` is that of partition 0.
     ///
     /// # Errors
     /// The store fails, or the row is damaged.

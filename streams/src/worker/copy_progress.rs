@@ -1,6 +1,6 @@
 //! How far the records that must be copied or forwarded have come. Times are in ms since 1970, by the instance's clock.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use parking_lot::Mutex;
 
@@ -8,10 +8,20 @@ use parking_lot::Mutex;
 #[derive(Debug, Clone)]
 pub(crate) struct CopyProgress(Arc<Mutex<Progress>>);
 
+/// How far the source topics were copied.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SourceProgress {
+    /// The time up to which their records have reached the partitions; `None` until that is known.
+    pub copied_ms: Option<i64>,
+    /// Set if `copied_ms` leaves out a partition, whose records are missing since this time.
+    pub missing_since_ms: Option<i64>,
+    /// Set while the copier waits for an ordinary transaction: from the start of the wait to the end of its limit.
+    pub tolerated_wait: Option<Range<i64>>,
+}
+
 #[derive(Debug)]
 struct Progress {
-    /// The time up to which the records of the source topics have reached the partitions; `None` until that is known.
-    copied_ms: Option<i64>,
+    sources: SourceProgress,
     /// For each partition, the time up to which its misplaced records have reached their own partitions.
     forwarded_ms: BTreeMap<u32, i64>,
     /// When the timers of a partition last waited for copies.
@@ -28,18 +38,21 @@ impl Default for CopyProgress {
 impl CopyProgress {
     pub(crate) fn new(has_source_topic: bool) -> Self {
         Self(Arc::new(Mutex::new(Progress {
-            copied_ms: (!has_source_topic).then_some(i64::MAX),
+            sources: SourceProgress {
+                copied_ms: (!has_source_topic).then_some(i64::MAX),
+                ..SourceProgress::default()
+            },
             forwarded_ms: BTreeMap::new(),
             awaited_ms: 0,
         })))
     }
 
-    pub(crate) fn copied_ms(&self) -> Option<i64> {
-        self.0.lock().copied_ms
+    pub(crate) fn sources(&self) -> SourceProgress {
+        self.0.lock().sources.clone()
     }
 
-    pub(crate) fn set_copied(&self, at_ms: i64) {
-        self.0.lock().copied_ms = Some(at_ms);
+    pub(crate) fn set_sources(&self, sources: SourceProgress) {
+        self.0.lock().sources = sources;
     }
 
     pub(crate) fn forwarded_ms(&self, partition: u32) -> Option<i64> {
@@ -59,21 +72,38 @@ impl CopyProgress {
         self.0.lock().awaited_ms = now_ms;
     }
 
-    /// The time up to which all copies have reached their partitions; 0 until that is known.
-    pub(super) fn complete_ms(&self, partitions: u32) -> i64 {
+    /// What a tick says about the copies for this number of `partitions`.
+    pub(super) fn announcement(&self, partitions: u32) -> CopyAnnouncement {
         let progress = self.0.lock();
         let forwarded = (0..partitions).map(|one| progress.forwarded_ms.get(&one).copied());
-        forwarded.fold(progress.copied_ms, Option::min).unwrap_or(0)
+        CopyAnnouncement {
+            complete_ms: forwarded
+                .fold(progress.sources.copied_ms, Option::min)
+                .unwrap_or(0),
+            missing_since_ms: progress.sources.missing_since_ms,
+        }
     }
+}
+
+/// See [`Tick`](crate::task::clock::Tick).
+#[derive(Debug, Clone, Copy)]
+pub(super) struct CopyAnnouncement {
+    /// The time up to which all copies have reached their partitions; 0 until that is known.
+    pub(super) complete_ms: i64,
+    pub(super) missing_since_ms: Option<i64>,
 }
 
 #[test]
 fn copies_are_complete_as_far_as_the_slowest_way_has_come() {
     let progress = CopyProgress::new(true);
     progress.set_forwarded([(0, 50), (1, 70)]);
-    assert_eq!(progress.complete_ms(2), 0);
-    progress.set_copied(60);
-    assert_eq!([2, 3].map(|count| progress.complete_ms(count)), [50, 0]);
+    let complete_ms = |count| progress.announcement(count).complete_ms;
+    assert_eq!(complete_ms(2), 0);
+    progress.set_sources(SourceProgress {
+        copied_ms: Some(60),
+        ..SourceProgress::default()
+    });
+    assert_eq!([2, 3].map(complete_ms), [50, 0]);
     progress.set_forwarded([(0, 80)]);
-    assert_eq!(progress.complete_ms(2), 60);
+    assert_eq!(complete_ms(2), 60);
 }

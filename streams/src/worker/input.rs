@@ -16,6 +16,7 @@ use rdkafka::{Offset, consumer::Consumer as _, error::KafkaError};
 use super::{
     RunningTask, WorkerError, WorkerSettings,
     fetch_mode::{FetchMode, FetchTuner},
+    losses::LossLog,
     position::{PositionCheck, Search},
     stall::ConsumerPosition,
     waiting::WaitingRecord,
@@ -25,7 +26,6 @@ use crate::{
         fetch::{Fetcher, find_leaders},
         offsets::{self, kafka_partition},
     },
-    metrics::count_deleted_records,
     store::origin::{InputChange, Origin},
     task::{Task, hooks::TaskProcessor},
     threads::spawn_thread,
@@ -66,6 +66,7 @@ pub(super) struct InputConsumer {
     /// `None` if the mode of fetches is fixed.
     tuner: Option<FetchTuner>,
     pub(super) check: PositionCheck,
+    losses: LossLog,
     /// The partitions that the fetcher reads.
     assigned: BTreeSet<u32>,
     names: Arc<TopicNames>,
@@ -89,7 +90,12 @@ impl InputConsumer {
         let id = &settings.transactional_id;
         let group = &settings.application_id;
         Ok(Self {
-            check: PositionCheck::new(settings.kafka.consumer(id, group), &settings.names.reports),
+            check: PositionCheck::new(
+                settings.kafka.consumer(id, group),
+                &settings.names.reports,
+                settings.losses.clone(),
+            ),
+            losses: settings.losses.clone(),
             assigned: BTreeSet::new(),
             origin,
             fetcher,
@@ -383,14 +389,7 @@ impl InputConsumer {
                 from = first;
             }
             if deleted > 0 {
-                tracing::error!(
-                    partition,
-                    deleted,
-                    topic,
-                    "the retention of the topic has deleted reports before they were read: give it a longer \
-                     retention.ms, or the service more processors"
-                );
-                count_deleted_records(deleted.unsigned_abs());
+                self.losses.deleted(topic, partition, next..low);
             }
             if reader == partition {
                 running.read = Some((from, Instant::now()));

@@ -41,6 +41,7 @@ pub(crate) mod copy_progress;
 mod epoch_memory;
 mod fetch_mode;
 mod input;
+pub mod losses;
 mod messages;
 mod output_check;
 mod position;
@@ -57,6 +58,7 @@ mod timer_turns;
 mod waiting;
 pub mod watchdog;
 
+pub use copy_progress::SourceProgress;
 pub use messages::{WorkerCommand, WorkerEvent};
 pub(crate) use settings::WorkerOptions;
 pub use settings::{ProcessorFactory, WorkerSettings};

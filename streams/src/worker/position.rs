@@ -13,7 +13,8 @@ use std::{
 use common::kafka::bookmark::{self, Bookmark, CopySearch, PartitionLog, PartitionReader, Resume};
 use rdkafka::ClientConfig;
 
-use crate::{kafka::offsets::kafka_partition, metrics::TRUNCATED_RECORDS, threads::spawn_thread};
+use super::losses::LossLog;
+use crate::{kafka::offsets::kafka_partition, threads::spawn_thread};
 
 /// Pause before a search without an answer is repeated.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
@@ -58,13 +59,15 @@ pub(super) struct PositionCheck {
     outcomes: Option<mpsc::Receiver<(u32, Search, Outcome)>>,
     /// When the last thread ended.
     searched_at: Instant,
+    losses: LossLog,
 }
 
 impl PositionCheck {
     /// `consumer` has the settings of a consumer in the application's group.
-    pub(super) fn new(consumer: ClientConfig, topic: &str) -> Self {
+    pub(super) fn new(consumer: ClientConfig, topic: &str, losses: LossLog) -> Self {
         Self {
             consumer,
+            losses,
             topic: topic.to_owned(),
             doubts: BTreeMap::new(),
             outcomes: None,
@@ -187,14 +190,7 @@ impl PositionCheck {
                 "the topic was copied from another cluster; continuing after the last processed record"
             );
         } else if has_changed {
-            tracing::warn!(
-                topic,
-                partition,
-                stored,
-                offset,
-                "the log was truncated; continuing at the offset where it was cut"
-            );
-            metrics::counter!(TRUNCATED_RECORDS).increment((stored - offset).max(0).unsigned_abs());
+            self.losses.truncated(topic, partition, offset..stored);
         }
         Some((partition, resume, has_changed))
     }

@@ -55,6 +55,8 @@ pub struct WorkerSettings<P> {
     pub lookup: SchemaLookup,
     /// The outputs of each partition's last commit, in case they must be published again.
     pub last_outputs: Arc<LastOutputs>,
+    /// Takes the records that the input topic has lost.
+    pub losses: super::losses::LossLog,
     /// Called with each committed epoch of a task.
     pub committed: Arc<dyn Fn(&TaskEpoch) + Send + Sync>,
     /// Asks the instance whether the worker may go on with a new producer.

@@ -154,6 +154,7 @@ mod tests {
                 issued_at_ms,
                 repeats,
                 copied_until_ms: None,
+                missing_since_ms: None,
             });
             assert_eq!(need.tick(last, 103_000), expected, "{need:?} {last:?}");
         }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use super::{
     RunningTask, WorkerSettings,
-    copy_progress::CopyProgress,
+    copy_progress::{CopyAnnouncement, CopyProgress},
     input::InputConsumer,
     skew::{MAX_SKEW_MS, Readings, RecordTime, SkewJudge},
     ticks::{AwaitedCopies, TickNeed, start_writer},
@@ -233,17 +233,19 @@ impl PartitionTime {
         self.forwarded_until_ms = self.forwarded_until_ms.max(until_ms.or(Some(processed_ms)));
     }
 
-    /// Returns the tick that the partition needs now. `copied_ms` is set if the task dates copies.
+    /// Returns the tick that the partition needs now. `copies` is set if the task dates copies.
     fn keep_time(
         &mut self,
         task: &mut Task<impl TaskProcessor>,
         is_at_end: bool,
-        copied_ms: Option<i64>,
+        copies: Option<CopyAnnouncement>,
         wall_ms: i64,
     ) -> Option<Tick> {
         let clock = &task.time().clock;
         let timer_ms = self.by_instance(task.next_timer_ms());
-        let copied_until_ms = copied_ms.map(|at_ms| at_ms.saturating_add(self.judge.offset_ms()));
+        let by_partition = |at_ms: i64| at_ms.saturating_add(self.judge.offset_ms());
+        let copied_until_ms = copies.map(|copies| by_partition(copies.complete_ms));
+        let missing_since_ms = copies.and_then(|copies| copies.missing_since_ms.map(by_partition));
         let announced_ms = self.last_tick.and_then(|last| last.copied_until_ms);
         let released_ms = announced_ms.unwrap_or(0).max(task.due_until_ms());
         let timer = task.next_timer_ms();
@@ -277,6 +279,7 @@ impl PartitionTime {
             issued_at_ms: wall_ms,
             repeats: need.tick(self.last_tick, wall_ms)?,
             copied_until_ms,
+            missing_since_ms,
         };
         self.last_tick = Some(tick);
         task.wall.has_future_records = false;
@@ -319,9 +322,9 @@ impl Timekeeper {
         }
         self.checked = Instant::now();
         let dates_copies = P::TASK_DUTIES.dates_copies;
-        let copied_ms = dates_copies.then(|| self.copied.complete_ms(settings.task.partitions));
+        let copies = dates_copies.then(|| self.copied.announcement(settings.task.partitions));
         // While the copier is behind, agents may be unable to write to its topic. Without ticks, the log shows that as an outage.
-        let may_tick = self.copied.copied_ms() >= Some(wall_ms - TICK_INTERVAL_MS);
+        let may_tick = self.copied.sources().copied_ms >= Some(wall_ms - TICK_INTERVAL_MS);
         let after_markers = LazyCell::new(|| input.fetcher.positions());
         let is_read = |partition: u32, next_offset: i64| {
             let end = input
@@ -342,7 +345,7 @@ impl Timekeeper {
                 task.note_end_of_log();
             }
             if let Some(tick) = time
-                .keep_time(task, is_at_end, copied_ms, wall_ms)
+                .keep_time(task, is_at_end, copies, wall_ms)
                 .filter(|_| may_tick)
             {
                 // The thread runs until the sender is dropped.

@@ -145,7 +145,7 @@ impl AgentActivity {
     pub(crate) fn late_finding(&self, agent_id: &str, now_ms: i64) {
         if !is_replayed(now_ms) && self.is_always_late(agent_id, now_ms) {
             let why = "all its findings are older than the freshness, so they do not add up with the present ones of other \
-                       agents: check the agent's clock and time zone";
+                       agents: they are delayed on their way, or the agent's clock or time zone is wrong";
             self.lost(agent_id, why, now_ms);
         }
     }

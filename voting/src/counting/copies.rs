@@ -93,14 +93,25 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         }
     }
 
-    /// Notes overtaken trouble whose end this report tells. Both reports may still be fresh, but they take effect at the same
-    /// time. So the incident seems to have had no length, or a rule that needs time misses it.
+    /// Notes trouble that a copy may hide, because it takes effect at another time than its original was written.
     #[inline(never)]
-    pub(crate) fn note_shortened_trouble(
+    pub(crate) fn note_doubtful_trouble(
         &self,
-        object: &Object<S>,
+        original: Original,
+        object: Option<&Object<S>>,
         opinion: &Opinion<'_, VoteOf<S>>,
     ) {
+        if original.is_estimated {
+            self.note_late_trouble(object, opinion);
+        }
+        if let Some(object) = object {
+            self.note_shortened_trouble(object, opinion);
+        }
+    }
+
+    /// Notes overtaken trouble whose end this report tells. Both reports may still be fresh, but they take effect at the same
+    /// time. So the incident seems to have had no length, or a rule that needs time misses it.
+    fn note_shortened_trouble(&self, object: &Object<S>, opinion: &Opinion<'_, VoteOf<S>>) {
         let delay_ms = self
             .original
             .map_or(0, |original| self.now_ms.saturating_sub(original.at_ms));

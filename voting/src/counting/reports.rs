@@ -134,10 +134,8 @@ impl<S: Scenario> ScenarioProcessor<S> {
         if self.keys.is_some() {
             early = Self::guard_signed(report, entry.get(), &mut placement)?;
         }
-        if update.original.is_some()
-            && let Some(object) = entry.get()
-        {
-            update.note_shortened_trouble(object, report.opinion);
+        if let Some(original) = update.original {
+            update.note_doubtful_trouble(original, entry.get(), report.opinion);
         }
         match placement {
             Placement::Vote(slot) => {
@@ -408,7 +406,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         // After an outage of Kafka, very many reports are late. So note at most one in each ms.
         } else if self.late_added_ms.replace(now_ms) != now_ms {
             if let Some(activity) = &self.activity {
-                let why = "the report is older than --freshness: check the agent's clock";
+                let why = "the report is older than --freshness: it was delayed on its way, or the agent's clock is behind";
                 activity.lost(opinion.agent_id, why, now_ms);
             }
             self.late.add(LateReport {

@@ -4,7 +4,7 @@
 //! Until their agents have had time to report again, it keeps its verdict, unless these votes would make no difference.
 //!
 //! While the copies for an object are behind, a record that has taken another way can overtake them. For that object, their lag is
-//! an outage, too.
+//! an outage, too. So is the time in which the copier goes on without a partition, for all objects with copied votes.
 
 use std::ops::Range;
 
@@ -80,6 +80,8 @@ struct Interruption {
     covers_ms: i64,
     /// No wait ends before this time.
     earliest_end_ms: i64,
+    /// A sensor does not report a finding again, so one is awaited only while its repeats may be waiting in a topic.
+    covers_findings: bool,
 }
 
 impl Interruption {
@@ -88,6 +90,7 @@ impl Interruption {
             // The clock of the agent may be a little ahead.
             covers_ms: time.start + MAX_GAP_MS,
             earliest_end_ms: i64::MIN,
+            covers_findings: false,
             time,
         }
     }
@@ -98,7 +101,17 @@ impl Interruption {
             covers_ms: time.end,
             // While the lag goes on, each end of a wait costs a timer.
             earliest_end_ms: time.end.saturating_add(MAX_GAP_MS),
+            covers_findings: false,
             time,
+        }
+    }
+
+    fn of_missing_records(time: Range<i64>) -> Self {
+        Self {
+            // The next tick can prolong the time.
+            earliest_end_ms: time.end.saturating_add(MAX_GAP_MS),
+            covers_findings: true,
+            ..Self::of_outage(time)
         }
     }
 
@@ -134,6 +147,14 @@ impl<S: Scenario> Object<S> {
         if self.may_lack_copies(original) {
             all.extend(clock.copy_lag_at(now_ms).map(Interruption::of_copy_lag));
         }
+        if self.copies.is_some() {
+            all.extend(
+                clock
+                    .missing_at(now_ms)
+                    .cloned()
+                    .map(Interruption::of_missing_records),
+            );
+        }
         if !all.is_empty() {
             self.await_votes_after(scenario, lifetimes, &all, now_ms);
         }
@@ -160,10 +181,7 @@ impl<S: Scenario> Object<S> {
         let is_fading = scenario.decides_every_ms().is_some();
         let mut size = grace.bytes();
         for (agent_id, mut check) in self.counted_checks(scenario) {
-            // A sensor does not report a finding again, and one that an outage has delayed counts by its own time.
-            if scenario.counts_findings() && check.is_alert() {
-                continue;
-            }
+            let is_finding = scenario.counts_findings() && check.is_alert();
             // A row has no pace for an awaited vote, so it gets the end that follows from the pace.
             if check.pace.max_absence_ms().is_some() {
                 check.validity = Validity::SilentAt(check.expiry_ms(lifetimes));
@@ -175,9 +193,9 @@ impl<S: Scenario> Object<S> {
                 continue;
             }
             let is_lost = is_fading || check.expiry_ms(lifetimes) <= now_ms;
-            let later = all
-                .iter()
-                .filter(|one| check.observed_at_ms < one.covers_ms);
+            let later = all.iter().filter(|one| {
+                check.observed_at_ms < one.covers_ms && (one.covers_findings || !is_finding)
+            });
             let ends = later.map(|one| (one.until_ms(&check, lifetimes), one.time.end));
             let Some((until_ms, resumed_ms)) = ends.max() else {
                 continue;

@@ -105,6 +105,28 @@ pub struct ExistingTopic {
     pub settings: Option<TopicSettings>,
 }
 
+/// Which timestamps a topic has after [`TopicAdmin::set_broker_timestamps`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Timestamps {
+    /// Those of the brokers, as far as this program may see.
+    OfBrokers,
+    /// Those of its producers, because the cluster does not have the setting. The text says what follows from that.
+    Unsupported(String),
+    /// Those of its producers, because this program may not change the topic. The text has the command that does.
+    NotAllowed(String),
+}
+
+impl Timestamps {
+    /// What an operator must do, if anything can be done.
+    #[must_use]
+    pub fn remedy(self) -> Option<String> {
+        match self {
+            Self::NotAllowed(remedy) => Some(remedy),
+            Self::OfBrokers | Self::Unsupported(_) => None,
+        }
+    }
+}
+
 /// Settings of an existing topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TopicSettings {
@@ -376,34 +398,36 @@ impl TopicAdmin {
         })
     }
 
-    /// Sets [`BROKER_TIMESTAMPS`] on an existing topic, and keeps its other settings. Only logs a warning if the cluster does
-    /// not support that. Does nothing if this program may not read the topic's settings.
+    /// Sets [`BROKER_TIMESTAMPS`] on an existing topic, and keeps its other settings.
     ///
     /// # Errors
-    /// The brokers do not answer, or this program may not change the topic. The message then has the command that does.
-    pub async fn set_broker_timestamps(&self, topic: &str) -> anyhow::Result<()> {
+    /// The brokers do not answer.
+    pub async fn set_broker_timestamps(&self, topic: &str) -> anyhow::Result<Timestamps> {
         let (key, wanted) = BROKER_TIMESTAMPS;
         let settings = existing_settings(&self.admin, topic, self.timeout).await?;
         let found = settings.and_then(|settings| value::<String>(&settings, key));
         if found.is_none_or(|found| found == wanted) {
-            return Ok(());
+            return Ok(Timestamps::OfBrokers);
         }
-        match self.change_setting(topic, BROKER_TIMESTAMPS).await? {
-            None => tracing::info!(topic, "the topic now has {key}={wanted}"),
-            Some(refusal) if is_unsupported(refusal.code) => tracing::warn!(
-                topic,
-                why = refusal.words,
-                "the brokers refuse {key}={wanted}, so an outage can change the states, and `verify` cannot check them"
-            ),
-            Some(refusal) => {
-                return Err(refusal.with_context(format!(
-                    "topic {topic} has the timestamps of its producers, with which an outage can change the states. Run \
-                     `kafka-configs --alter --entity-type topics --entity-name {topic} --add-config {key}={wanted}`, or \
-                     grant this program AlterConfigs on the topic"
-                )));
+        Ok(match self.change_setting(topic, BROKER_TIMESTAMPS).await? {
+            None => {
+                tracing::warn!(
+                    topic,
+                    "the topic lacked {key}={wanted}, and now has it; if a tool manages the topic, add the setting there"
+                );
+                Timestamps::OfBrokers
             }
-        }
-        Ok(())
+            Some(refusal) if is_unsupported(refusal.code) => Timestamps::Unsupported(format!(
+                "the brokers refuse {key}={wanted} for topic {topic}, so an outage can change the states, and `verify` cannot \
+                 check them: {}",
+                refusal.words
+            )),
+            Some(_) => Timestamps::NotAllowed(format!(
+                "topic {topic} has the timestamps of its producers, with which an outage can change the states. Run \
+                 `kafka-configs --alter --entity-type topics --entity-name {topic} --add-config {key}={wanted}`, or \
+                 grant this program AlterConfigs on the topic"
+            )),
+        })
     }
 
     async fn change_setting(

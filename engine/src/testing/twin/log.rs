@@ -1,5 +1,7 @@
 //! Random logs with all features together.
 
+use std::num::NonZeroI64;
+
 use common::{
     kafka::record::TopicRecord,
     schema::{
@@ -32,6 +34,11 @@ pub(super) fn original(log: &[TopicRecord], index: usize) -> Option<Original> {
     is_copy.then(|| Original {
         at_ms: earlier.timestamp_ms.unwrap_or_default(),
         partition: random.pick(&[None, None, None, Some(1)]),
+        missing_since_ms: earlier
+            .timestamp_ms
+            .filter(|_| random.below(20) == 0)
+            .and_then(NonZeroI64::new),
+        is_estimated: false,
     })
 }
 
@@ -81,6 +88,7 @@ impl<S: Scenario> Twins<S> {
                             issued_at_ms: now_ms,
                             repeats,
                             copied_until_ms: Some(now_ms - offset % 4 * offset % 5 * 20 * step_ms),
+                            missing_since_ms: (offset % 7 == 0).then_some(now_ms - 30 * step_ms),
                         }
                         .to_json()
                         .into_bytes(),

@@ -51,7 +51,14 @@ fn log(reports: &[(SiteAttackReport, Way)], is_stopped: bool) -> Vec<(i64, Entry
         };
         log.push((
             copied_ms,
-            Entry::Report(report.clone(), Some(Original { at_ms, partition })),
+            Entry::Report(
+                report.clone(),
+                Some(Original {
+                    at_ms,
+                    partition,
+                    ..Original::default()
+                }),
+            ),
         ));
     }
     for at_ms in (T0..END).step_by(5_000).filter(|at_ms| !is_away(*at_ms)) {
@@ -81,6 +88,7 @@ fn incidents(log: Vec<(i64, Entry)>) -> Vec<(String, Incident)> {
                     issued_at_ms: at_ms,
                     repeats: true,
                     copied_until_ms: Some(complete_ms),
+                    missing_since_ms: None,
                 };
                 (Tick::KEY.to_vec(), tick.to_json().into_bytes(), None)
             }

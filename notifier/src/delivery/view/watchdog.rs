@@ -93,6 +93,8 @@ mod tests {
             (TroubleMissed, "0"),
             (FewReplicas, ""),
             (StaleTable, ""),
+            (SourceStalled, "ids.eve"),
+            (TopicSetting, ""),
             (ChannelDown, "smtp"),
             (RecipientsMissing, "0"),
             (Stops, ""),

@@ -486,3 +486,22 @@ fn twins_agree() {
     });
     twins.assert_equal();
 }
+
+#[test]
+fn no_alarm_expires_while_the_repeats_of_its_findings_may_be_missing() {
+    for (is_missing, expected) in [(false, "CLEAN"), (true, "AT_RISK")] {
+        let mut host = Host::new(RULES);
+        let began_ms = host.0.now_ms();
+        host.0.written_at(began_ms);
+        host.find("edr", "AT_RISK", "model", 100);
+        for _ in 0..2 * HOUR_MS / 5_000 {
+            host.wait(5_000);
+            host.0.tick_without(is_missing.then_some(began_ms + 1));
+        }
+        assert_eq!(host.verdict(), expected);
+        host.wait(HOUR_MS);
+        host.0.tick(true);
+        host.wait(1);
+        assert_eq!(host.verdict(), "CLEAN");
+    }
+}

@@ -4,6 +4,7 @@
 //! The notifier has a table of its own, with the messages that it sends if such a problem lasts.
 
 use common::http::alerting::{AlertingProblem, ProblemReason};
+use streams::worker::losses::TopicLoss;
 use voting::agents::missed::MissedTrouble;
 
 use super::losses::Loss;
@@ -11,6 +12,8 @@ use crate::cluster::lag::MAX_LAG_MS;
 
 /// Lost reports are shown for this time.
 const LOSS_SHOWN_MS: i64 = 2 * 60_000;
+/// Records that Kafka has lost are mostly missed at a start, so they are shown until the notifier has surely started, too.
+const TOPIC_LOSS_SHOWN_MS: i64 = 15 * 60_000;
 /// An agent is blind if its records have lacked a field for this time.
 const BLIND_AFTER_MS: i64 = 5 * 60_000;
 
@@ -29,6 +32,11 @@ pub(in crate::health) enum Condition<'a> {
         why: &'a str,
     },
     SourceTopicBehind {
+        why: &'a str,
+    },
+    /// The copier goes on without some or all partitions of the `topic`.
+    SourceStalled {
+        topic: &'a str,
         why: &'a str,
     },
     /// Too few agents are left, and an expected one is among the `missing`.
@@ -69,6 +77,11 @@ pub(in crate::health) enum Condition<'a> {
         topic: &'a str,
         loss: Loss,
     },
+    /// Kafka has deleted or cut off records of a source topic, or of the reports topic.
+    RecordsLost {
+        topic: &'a str,
+        loss: &'a TopicLoss,
+    },
     ReportsNotStored {
         loss: Loss,
     },
@@ -102,6 +115,9 @@ pub(in crate::health) enum Condition<'a> {
     /// `which` is the sentence that names the topics.
     FewReplicas {
         which: &'a str,
+    },
+    WrongTimestamps {
+        remedy: &'a str,
     },
     LowDiskSpace {
         instance: &'a str,
@@ -193,6 +209,12 @@ impl Condition<'_> {
                 shown: Shown::WhileItLasts,
                 detail: (*why).to_owned(),
             },
+            Self::SourceStalled { why, .. } => Row {
+                reason: ProblemReason::SourceStalled,
+                level: Level::Warning,
+                shown: Shown::WhileItLasts,
+                detail: (*why).to_owned(),
+            },
             Self::ExpectedAgentsMissing { needed, counting, missing } => Row {
                 reason: ProblemReason::TooFewAgents,
                 level: Level::Outage,
@@ -246,11 +268,20 @@ impl Condition<'_> {
                 shown: Shown::while_recent(loss),
                 detail: format!("records of the source topic {topic} become dead letters: {}", loss.reason),
             },
+            Self::RecordsLost { topic, loss } => Row {
+                reason: ProblemReason::ReportsLost,
+                level: Level::Warning,
+                shown: Shown::For {
+                    shown_ms: TOPIC_LOSS_SHOWN_MS,
+                    at_ms: loss.at_ms,
+                },
+                detail: format!("topic {topic} has lost records: {}", loss.describe()),
+            },
             Self::ReportsNotStored { loss } => Row {
                 reason: ProblemReason::ReportsLost,
                 level: Level::Warning,
                 shown: Shown::while_recent(loss),
-                detail: format!("reports that came by HTTP could not be stored: {}", loss.reason),
+                detail: format!("Kafka has not confirmed reports that came by HTTP, and their client has stopped waiting: {}", loss.reason),
             },
             Self::AgentReportsLost { agent, loss, is_missing } => Row {
                 reason: ProblemReason::ReportsLost,
@@ -292,7 +323,7 @@ impl Condition<'_> {
                 shown: Shown::Since { at_ms: missed.first_ms },
                 // The objects come last, because messages cut a long text.
                 detail: format!(
-                    "reports have arrived after their time, or other reports have overtaken them on another topic or partition. \
+                    "reports have arrived after their time or without a reliable one, or other reports have overtaken them on another topic or partition. \
                      They may have been enough for an alarm, so check {}",
                     missed_objects(missed)
                 ),
@@ -311,6 +342,12 @@ impl Condition<'_> {
                 level: Level::Warning,
                 shown: Shown::WhileItLasts,
                 detail: (*which).to_owned(),
+            },
+            Self::WrongTimestamps { remedy } => Row {
+                reason: ProblemReason::TopicSetting,
+                level: Level::Warning,
+                shown: Shown::WhileItLasts,
+                detail: (*remedy).to_owned(),
             },
             Self::LowDiskSpace { instance, free_bytes } => Row {
                 reason: ProblemReason::LowDiskSpace,
@@ -348,7 +385,9 @@ impl Condition<'_> {
         match self {
             Self::StaleVotes { agent_id, .. } => Some(agent_id),
             // A topic is its records' agent, unless a mapping names others.
-            Self::SourceDeadLetters { topic, .. } => Some(topic),
+            Self::SourceDeadLetters { topic, .. } | Self::SourceStalled { topic, .. } => {
+                Some(topic)
+            }
             Self::AgentReportsLost { agent, .. }
             | Self::SomeAgentReportsLost { agent, .. }
             | Self::AgentBlind { agent, .. } => agent.is_known.then_some(agent.id),

@@ -115,9 +115,7 @@ impl AlertingFacts {
     pub(super) fn add_source_problem(&mut self, problem: &SourceProblem, now_ms: i64) {
         let why = &problem.why;
         let condition = match problem.kind {
-            SourceProblemKind::Tolerated | SourceProblemKind::Behind => {
-                Condition::SourceTopicBehind { why }
-            }
+            SourceProblemKind::Behind => Condition::SourceTopicBehind { why },
             SourceProblemKind::Failure => Condition::SourceTopicStopped { why },
         };
         self.add(&condition, now_ms);

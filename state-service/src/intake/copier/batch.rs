@@ -8,11 +8,11 @@ use rdkafka::{
     Message as _,
     producer::{BaseRecord, Producer as _},
 };
-use streams::task::{count_dead_letter, dead_letter};
+use streams::task::{MISSING_SINCE, count_dead_letter, dead_letter};
 
 use super::{
     TopicCopier,
-    meaning::{Copies, RecordCopy},
+    meaning::{Copies, RecordCopy, with_header},
     original::Original,
 };
 use crate::metrics::SOURCE_RECORDS;
@@ -38,6 +38,8 @@ pub(super) struct Batch<'a> {
     producer: &'a kafka::Producer,
     /// The `max.message.bytes` of the reports topic.
     max_message_bytes: usize,
+    /// See [`Original::missing_since_ms`](streams::task::Original::missing_since_ms).
+    pub(super) missing_since_ms: Option<i64>,
     has_begun: bool,
     bytes: usize,
     /// For each source topic.
@@ -56,6 +58,7 @@ impl<'a> Batch<'a> {
             copier,
             producer,
             max_message_bytes,
+            missing_since_ms: None,
             has_begun: false,
             bytes: 0,
             outcomes: vec![Outcomes::default(); copier.from.len()],
@@ -120,7 +123,7 @@ impl<'a> Batch<'a> {
         let last_of_each =
             BTreeMap::from_iter(self.rejections.iter().map(|(source, why)| (*source, why)));
         for (source, last) in last_of_each {
-            let why = format!("{}: {}", last.reason.name(), last.detail);
+            let why = format!("{} at {}", last.reason.name(), last.detail);
             let mut losses = self.copier.cluster.source.losses.lock();
             losses
                 .entry(self.copier.from[source].clone())
@@ -141,11 +144,15 @@ impl<'a> Batch<'a> {
     }
 
     fn send(&mut self, copy: RecordCopy, bytes: usize) -> anyhow::Result<()> {
+        let headers = match self.missing_since_ms {
+            Some(since_ms) => with_header(copy.headers, MISSING_SINCE, since_ms),
+            None => copy.headers,
+        };
         let record = BaseRecord {
             partition: Some(copy.partition.try_into()?),
             key: copy.key.as_deref(),
             payload: copy.value.as_deref(),
-            headers: Some(copy.headers),
+            headers: Some(headers),
             ..BaseRecord::to(&self.copier.names.reports)
         };
         self.producer.send(record).map_err(|(error, _)| error)?;
@@ -170,6 +177,8 @@ impl<'a> Batch<'a> {
         self.producer.send(written).map_err(|(error, _)| error)?;
         self.bytes += bytes_of(letter.key.as_deref(), Some(&value));
         self.outcomes[original.source].rejected += 1;
+        let (partition, offset) = original.place();
+        why.detail = format!("offset {offset} of partition {partition}: {}", why.detail);
         self.rejections.push((original.source, why));
         Ok(())
     }

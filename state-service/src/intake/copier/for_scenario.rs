@@ -11,10 +11,11 @@ use rdkafka::{
     Message as _,
     message::{Header, OwnedHeaders},
 };
+use streams::task::{ESTIMATED_TIME, ORIGINAL_TIME};
 
 use super::{
     history::History,
-    meaning::{Copies, Meaning, NewMeaning, RecordCopy, with_original_time},
+    meaning::{Copies, Meaning, NewMeaning, RecordCopy, with_header},
     original::Original,
 };
 use crate::{
@@ -78,9 +79,7 @@ impl Meaning for ForScenario {
     }
 
     fn own_time_ms(&mut self, original: &Original<'_>) -> Option<i64> {
-        let observed_at_ms = self.preview(original).ok()?.reports.first()?.observed_at_ms;
-        // A report in JSON that names no time has got the one that we have estimated.
-        Some(observed_at_ms).filter(|at_ms| *at_ms != original.time.best_ms(None))
+        named_time_ms(self.preview(original).ok()?.reports.first()?, original)
     }
 
     fn history_ms(&self) -> Option<i64> {
@@ -141,13 +140,24 @@ impl ForScenario {
             });
         }
         let written_ms = original.time.best_ms(Some(report.observed_at_ms));
+        // A report with an earlier time of its own counts by that.
+        if report.observed_at_ms >= written_ms
+            && original.time.is_estimated(named_time_ms(&report, original))
+        {
+            headers = with_header(headers, ESTIMATED_TIME, true);
+        }
         RecordCopy {
             partition: partition_of(report.object.as_bytes(), self.partitions),
             key: Some(report.object.into_bytes()),
             value: Some(report.value),
-            headers: with_original_time(headers, written_ms),
+            headers: with_header(headers, ORIGINAL_TIME, written_ms),
         }
     }
+}
+
+/// `None` for a report in JSON that names no time, and so has got the one that we have estimated.
+fn named_time_ms(report: &AdmittedReport, original: &Original<'_>) -> Option<i64> {
+    Some(report.observed_at_ms).filter(|at_ms| *at_ms != original.time.best_ms(None))
 }
 
 fn admit(

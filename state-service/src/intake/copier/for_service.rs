@@ -11,11 +11,11 @@ use rdkafka::{
     message::{BorrowedHeaders, Header, OwnedHeaders},
 };
 use serde_json::{Map, Value};
-use streams::task::source_position::SourcePosition;
+use streams::task::{ORIGINAL_TIME, source_position::SourcePosition};
 
 use super::{
     history::History,
-    meaning::{Copies, Meaning, NewMeaning, RecordCopy, with_original_time},
+    meaning::{Copies, Meaning, NewMeaning, RecordCopy, with_header},
     original::Original,
 };
 use crate::intake::{
@@ -158,5 +158,9 @@ fn headers_of(original: &Original<'_>) -> OwnedHeaders {
         value: Some(original.topic),
     });
     let time = original.time;
-    with_original_time(headers, time.timestamp_ms.unwrap_or(time.now_ms))
+    with_header(
+        headers,
+        ORIGINAL_TIME,
+        time.timestamp_ms.unwrap_or(time.now_ms),
+    )
 }

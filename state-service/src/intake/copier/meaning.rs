@@ -1,10 +1,9 @@
 //! What the copier asks an application about a record. The rest of the copier knows nothing about the content of records.
 
-use std::sync::Arc;
+use std::{ffi::CStr, fmt::Display, sync::Arc};
 
 use engine::service::Rejected;
 use rdkafka::message::{Header, OwnedHeaders};
-use streams::task::ORIGINAL_TIME;
 
 use super::{history::History, original::Original};
 
@@ -56,10 +55,10 @@ pub(crate) trait Meaning {
     }
 }
 
-/// Adds the header that has the time of the original record, in ms since 1970.
-pub(super) fn with_original_time(headers: OwnedHeaders, at_ms: i64) -> OwnedHeaders {
+/// Adds one of the headers that describe [the original](streams::task::Original) of a copy.
+pub(super) fn with_header(headers: OwnedHeaders, name: &CStr, value: impl Display) -> OwnedHeaders {
     headers.insert(Header {
-        key: &ORIGINAL_TIME.to_string_lossy(),
-        value: Some(&at_ms.to_string()),
+        key: &name.to_string_lossy(),
+        value: Some(&value.to_string()),
     })
 }

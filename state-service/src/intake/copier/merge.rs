@@ -5,12 +5,15 @@
 //!
 //! So the oldest fetched record waits as long as another partition may have an older one: in an open transaction, behind a
 //! quota, or on a broker that does not respond. An idle partition holds up nothing, because samples of its end show that it is idle.
+//! Nor does one that has [stalled](super::stall). Its records come whenever no other one is ready.
 
 use std::ops::Range;
 
+use itertools::Itertools as _;
+
 use super::{
     ends::PartitionEnds,
-    write_time::{MergeTime, WriteTime},
+    write_time::{ClockError, Correction, MergeTime, WriteTime},
 };
 
 /// A record may be this much newer than the last sample of an idle partition; in ms. Live records thus wait for no sample.
@@ -23,6 +26,16 @@ pub(super) struct Merge<R> {
     merged_ms: Option<i64>,
 }
 
+/// What is known about a partition when the merge begins.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct PartitionStart {
+    pub(super) offset: i64,
+    /// All records that were written before this time are before `offset`.
+    pub(super) read_until_ms: Option<i64>,
+    /// See [`ClockError::ahead_ms`].
+    pub(super) ahead_ms: Option<i64>,
+}
+
 struct MergedPartition<R> {
     next_offset: i64,
     /// The record at `next_offset`, if it was fetched.
@@ -30,6 +43,8 @@ struct MergedPartition<R> {
     /// The time of `head`, or else of the record before it.
     record_time: Option<MergeTime>,
     ends: PartitionEnds,
+    clock: ClockError,
+    is_stalled: bool,
 }
 
 impl<R> MergedPartition<R> {
@@ -39,7 +54,7 @@ impl<R> MergedPartition<R> {
 
     /// Is it certain enough that no record from before `at_ms` is still to be fetched?
     fn is_fetched_until(&self, at_ms: i64) -> bool {
-        if self.head.is_some() || self.order_ms() >= Some(at_ms) {
+        if self.head.is_some() || self.is_stalled || self.order_ms() >= Some(at_ms) {
             return true;
         }
         let has_more = self.ends.next_seen_ms().is_some();
@@ -51,13 +66,14 @@ impl<R> MergedPartition<R> {
 }
 
 impl<R> Merge<R> {
-    /// Each partition starts with its next offset, and a time before which all its records are known to be before that offset.
-    pub(super) fn new(starts: impl Iterator<Item = (i64, Option<i64>)>) -> Self {
-        let partition = |(next_offset, read_until_ms)| MergedPartition {
-            next_offset,
+    pub(super) fn new(starts: impl Iterator<Item = PartitionStart>) -> Self {
+        let partition = |start: PartitionStart| MergedPartition {
+            next_offset: start.offset,
             head: None,
             record_time: None,
-            ends: PartitionEnds::new(read_until_ms),
+            ends: PartitionEnds::new(start.read_until_ms),
+            clock: ClockError::new(start.ahead_ms),
+            is_stalled: false,
         };
         Self {
             partitions: starts.map(partition).collect(),
@@ -72,8 +88,16 @@ impl<R> Merge<R> {
         partition.ends.reach(partition.next_offset);
     }
 
+    pub(super) fn head(&self, index: usize) -> Option<&R> {
+        self.partitions[index].head.as_ref()
+    }
+
     pub(super) fn has_head(&self, index: usize) -> bool {
-        self.partitions[index].head.is_some()
+        self.head(index).is_some()
+    }
+
+    pub(super) fn set_stalled(&mut self, index: usize, is_stalled: bool) {
+        self.partitions[index].is_stalled = is_stalled;
     }
 
     /// Notes that a partition without a head has no more records before `offset`. Transactions and compaction leave such gaps.
@@ -83,19 +107,38 @@ impl<R> Merge<R> {
         partition.ends.reach(partition.next_offset);
     }
 
-    /// What is known about the time of a partition's next record.
+    /// What is known about the time of a partition's next record. Call this once for each record.
     pub(super) fn write_time(
-        &self,
+        &mut self,
         index: usize,
         timestamp_ms: Option<i64>,
         now_ms: i64,
     ) -> WriteTime {
-        WriteTime {
+        let partition = &mut self.partitions[index];
+        let time = WriteTime {
             timestamp_ms,
-            absent_ms: self.partitions[index].ends.read_until_ms(),
-            merged_ms: self.merged_ms,
+            absent_ms: partition.ends.read_until_ms(),
+            present_ms: partition.ends.next_seen_ms().unwrap_or(now_ms),
+            correction: partition.clock.ahead_ms.map(|ahead_ms| Correction {
+                ahead_ms,
+                previous_ms: partition.record_time.map(|time| time.written_ms),
+            }),
+            // The other partitions have gone ahead of a stalled one.
+            merged_ms: self.merged_ms.filter(|_| !partition.is_stalled),
             now_ms,
-        }
+        };
+        partition.clock.observe(&time);
+        time
+    }
+
+    /// See [`ClockError::ahead_ms`].
+    pub(super) fn ahead_ms(&self, index: usize) -> Option<i64> {
+        self.partitions[index].clock.ahead_ms
+    }
+
+    /// When the last fetched record of a partition was written.
+    pub(super) fn record_ms(&self, index: usize) -> Option<i64> {
+        Some(self.partitions[index].record_time?.written_ms)
     }
 
     /// See [`PartitionEnds::next_seen_ms`].
@@ -110,9 +153,10 @@ impl<R> Merge<R> {
         partition.record_time = time;
     }
 
-    /// The oldest record of all partitions, with its index. `None` if that is not known yet.
+    /// The oldest record of the partitions that have not stalled, with its index. `None` if that is not known yet.
     pub(super) fn oldest(&self, now_ms: i64) -> Option<(usize, &R)> {
         let all = self.partitions.iter().enumerate();
+        let all = all.filter(|(_, one)| !one.is_stalled);
         let heads =
             all.filter_map(|(index, one)| Some((one.order_ms(), index, one.head.as_ref()?)));
         let (order_ms, index, record) = heads.min_by_key(|(order_ms, ..)| *order_ms)?;
@@ -122,6 +166,14 @@ impl<R> Merge<R> {
             all.all(|one| one.is_fetched_until(at_ms.min(now_ms)))
         });
         is_oldest.then_some((index, record))
+    }
+
+    /// The stalled partitions that have a record, the one with the oldest record first.
+    pub(super) fn late_heads(&self) -> Vec<usize> {
+        let all = self.partitions.iter().enumerate();
+        let late = all.filter(|(_, one)| one.is_stalled && one.head.is_some());
+        let sorted = late.sorted_by_key(|(_, one)| one.order_ms());
+        sorted.map(|(index, _)| index).collect()
     }
 
     pub(super) fn take_head(&mut self, index: usize) -> Option<R> {
@@ -134,9 +186,9 @@ impl<R> Merge<R> {
         Some(record)
     }
 
-    /// For each of these partitions, the offset after the records that were taken.
-    pub(super) fn next_offsets(&self, indexes: Range<usize>) -> impl Iterator<Item = i64> {
-        self.partitions[indexes].iter().map(|one| one.next_offset)
+    /// The offset after the records that were taken.
+    pub(super) fn next_offset(&self, index: usize) -> i64 {
+        self.partitions[index].next_offset
     }
 
     /// All records of these partitions that were written before this time were taken.
@@ -162,7 +214,11 @@ mod tests {
     /// Each partition has the timestamps of its fetched records in seconds, and its end. All was read until second 100. Returns
     /// the timestamps in the order of the merge, until it must wait.
     fn merged(partitions: &[(&[i64], i64)]) -> Vec<i64> {
-        let mut merge = Merge::new(partitions.iter().map(|_| (0, Some(100_000))));
+        let start = PartitionStart {
+            read_until_ms: Some(100_000),
+            ..PartitionStart::default()
+        };
+        let mut merge = Merge::new(partitions.iter().map(|_| start));
         let mut fetched = Vec::new();
         for (index, (records, end)) in partitions.iter().enumerate() {
             merge.add_end(index, *end, NOW_MS..NOW_MS);
@@ -214,8 +270,21 @@ mod tests {
     }
 
     #[test]
+    fn a_stalled_partition_holds_up_nothing_and_its_records_come_apart() {
+        let mut merge = Merge::new([PartitionStart::default(); 3].into_iter());
+        merge.set_head(2, "present", Some(at(500_000)));
+        merge.set_stalled(0, true);
+        assert_eq!(merge.oldest(NOW_MS), None);
+        merge.set_stalled(1, true);
+        merge.set_head(0, "late", Some(at(200_000)));
+        merge.set_head(1, "later still", Some(at(100_000)));
+        assert_eq!(merge.oldest(NOW_MS), Some((2, &"present")));
+        assert_eq!(merge.late_heads(), [1, 0]);
+    }
+
+    #[test]
     fn the_markers_at_the_end_of_a_partition_are_skipped() {
-        let mut merge = Merge::new([(0, None); 2].into_iter());
+        let mut merge = Merge::new([PartitionStart::default(); 2].into_iter());
         merge.add_end(0, 3, NOW_MS..NOW_MS);
         merge.set_head(1, "record", Some(at(500_000)));
         assert_eq!(merge.oldest(NOW_MS), None);
@@ -226,7 +295,7 @@ mod tests {
     #[test]
     fn a_partition_whose_end_is_no_longer_sampled_does_not_count_as_idle() {
         for (sampled_ms, is_idle) in [(NOW_MS - TOLERANCE_MS, true), (NOW_MS - 5_000, false)] {
-            let mut merge = Merge::new([(0, None); 2].into_iter());
+            let mut merge = Merge::new([PartitionStart::default(); 2].into_iter());
             merge.add_end(0, 0, sampled_ms..sampled_ms);
             merge.set_head(1, (), Some(at(NOW_MS)));
             assert_eq!(merge.oldest(NOW_MS).is_some(), is_idle);

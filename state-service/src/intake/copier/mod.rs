@@ -10,7 +10,8 @@
 //! 2. The application's [`meaning`] turns each record into copies, skips it, or rejects it.
 //! 3. A [`batch`] writes those in a transaction, which ends with the [`position`] in each topic.
 //!
-//! The consumer group gets the offsets too. From there, all instances learn the [`progress`].
+//! The consumer group gets the offsets too, with a note for each partition that has [stalled](stall). From there, all instances
+//! learn the [`progress`].
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -47,6 +48,7 @@ mod queues;
 mod reader;
 mod schemas;
 mod session;
+mod stall;
 mod start;
 mod topic;
 mod write_time;

@@ -5,7 +5,7 @@ use std::{ops::Range, sync::Arc, thread};
 use anyhow::Context as _;
 use common::kafka::{self, KafkaContext};
 use rdkafka::{
-    ClientConfig, TopicPartitionList,
+    ClientConfig, Offset, TopicPartitionList,
     consumer::{Consumer as _, base_consumer::PartitionQueue},
 };
 
@@ -29,7 +29,7 @@ pub(super) struct SourceQueues {
 
 pub(super) struct QueuedTopic {
     pub(super) described: SourceTopic,
-    /// The indexes of its partitions.
+    /// The indexes of its partitions that have a leader.
     pub(super) partitions: Range<usize>,
     /// All records from before this time are known to be before the start; in ms since 1970.
     pub(super) read_until_ms: Option<i64>,
@@ -39,6 +39,9 @@ pub(super) struct QueuedPartition {
     pub(super) queue: PartitionQueue<KafkaContext>,
     /// The index of its topic.
     pub(super) topic: usize,
+    pub(super) number: i32,
+    /// See [`CopyPosition::ahead_ms`].
+    pub(super) ahead_ms: Option<i64>,
     /// The offset from which it is read.
     pub(super) start: i64,
     /// The last stable offset before the first fetch.
@@ -52,17 +55,24 @@ impl SourceQueues {
         topics: &[SourceTopic],
         positions: &[CopyPosition],
     ) -> anyhow::Result<Self> {
-        let partitions = topics.iter().map(|topic| topic.partitions).sum();
+        let partitions = topics
+            .iter()
+            .map(|topic| topic.partitions)
+            .sum::<i32>()
+            .max(1);
         let mut queues = Self {
             partitions: Vec::new(),
             topics: Vec::new(),
             consumer: Arc::new(kafka::create(&consumer_config(copier, partitions))?),
             sampler: copier.uncommitted_client()?,
         };
-        let mut starts = TopicPartitionList::new();
         for (topic, position) in topics.iter().zip(positions) {
             queues.add(topic, position).context(topic.about())?;
-            topic.add_to(&mut starts, &position.offsets)?;
+        }
+        let mut starts = TopicPartitionList::new();
+        for one in &queues.partitions {
+            let topic = &topics[one.topic].name;
+            starts.add_partition_offset(topic, one.number, Offset::Offset(one.start))?;
         }
         // With the queues in place before the assignment, no record can reach the consumer's own queue.
         queues.consumer.assign(&starts)?;
@@ -79,6 +89,8 @@ impl SourceQueues {
             self.partitions.push(QueuedPartition {
                 queue,
                 topic: self.topics.len(),
+                number: partition,
+                ahead_ms: position.ahead_ms.get(&partition).copied(),
                 start: *position.offsets.get(&partition).context("no offset")?,
                 first_end,
             });

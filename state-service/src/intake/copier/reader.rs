@@ -15,13 +15,15 @@ use rdkafka::{Message as _, consumer::Consumer as _, error::KafkaError, message:
 
 use super::{
     meaning::Meaning,
-    merge::{Merge, TOLERANCE_MS},
+    merge::{Merge, PartitionStart, TOLERANCE_MS},
     original::{Framing, Original},
     position::CopyPosition,
     queues::SourceQueues,
     schemas::OriginalSchemas,
-    topic::{Offsets, has_reached},
+    stall::{Obstacle, PartitionLook, StallWatch},
+    topic::{Offsets, Stalls, has_reached},
 };
+use crate::cluster::source::SourceHealth;
 
 /// Time between two samples of the partitions' ends. With the time of a batch, it must stay below the tolerance of the merge.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(TOLERANCE_MS.unsigned_abs() / 2);
@@ -48,6 +50,10 @@ pub(super) struct OrderedReader<'q> {
     sampled: Option<Instant>,
     /// The schema that the oldest record waits for, and since when.
     awaited_schema: Option<(SchemaRef, Instant)>,
+    /// For each partition.
+    watches: Vec<StallWatch>,
+    /// Set while any partition has stalled: the latest time until which one of them is read, in ms since 1970.
+    missing_since_ms: Option<i64>,
 }
 
 impl<'q> OrderedReader<'q> {
@@ -56,9 +62,10 @@ impl<'q> OrderedReader<'q> {
         meaning: Box<dyn Meaning>,
         schemas: OriginalSchemas,
     ) -> Self {
-        let starts = queues.partitions.iter().map(|partition| {
-            let read_until_ms = queues.topics[partition.topic].read_until_ms;
-            (partition.start, read_until_ms)
+        let starts = queues.partitions.iter().map(|partition| PartitionStart {
+            offset: partition.start,
+            read_until_ms: queues.topics[partition.topic].read_until_ms,
+            ahead_ms: partition.ahead_ms,
         });
         Self {
             queues,
@@ -71,20 +78,95 @@ impl<'q> OrderedReader<'q> {
             opened: Instant::now(),
             sampled: None,
             awaited_schema: None,
+            watches: vec![StallWatch::default(); queues.partitions.len()],
+            missing_since_ms: None,
         }
+    }
+
+    /// Takes the `stalls` that an earlier reader has found in a topic.
+    pub(super) fn set_stalls(&mut self, topic: usize, stalls: &Stalls) {
+        for (index, number) in self.partitions_of(topic) {
+            self.watches[index] = StallWatch::new(stalls.get(&number).cloned());
+        }
+    }
+
+    /// The index and the number of each partition of a topic.
+    fn partitions_of(&self, topic: usize) -> impl Iterator<Item = (usize, i32)> + use<'q> {
+        let queues = self.queues;
+        let indexes = queues.topics[topic].partitions.clone();
+        indexes.map(move |index| (index, queues.partitions[index].number))
     }
 
     /// Finds out which partitions have news. Call this before each batch, and outside of a transaction, because it can wait for
     /// the brokers.
-    pub(super) fn refresh(&mut self) -> anyhow::Result<()> {
-        if self
-            .sampled
-            .is_none_or(|at| at.elapsed() >= SAMPLE_INTERVAL)
-        {
+    pub(super) fn refresh(&mut self, health: &SourceHealth) -> anyhow::Result<()> {
+        let previous = self.sampled;
+        let is_due = previous.is_none_or(|at| at.elapsed() >= SAMPLE_INTERVAL);
+        if is_due {
             self.sample_ends();
         }
         self.poll_all()?;
-        self.skip_markers()
+        self.skip_markers()?;
+        if is_due {
+            let elapsed = previous.zip(self.sampled).map(|(before, now)| now - before);
+            self.look_for_stalls(elapsed.unwrap_or_default(), health);
+        }
+        Ok(())
+    }
+
+    fn look_for_stalls(&mut self, elapsed: Duration, health: &SourceHealth) {
+        let indexes = 0..self.watches.len();
+        let obstacles = Vec::from_iter(indexes.map(|index| self.obstacle(index, health)));
+        let watched_ms = millis(self.age());
+        self.missing_since_ms = None;
+        for (index, obstacle) in obstacles.iter().enumerate() {
+            let read_until_ms = self.merge.read_until_ms(index..index + 1);
+            let reached_ms = read_until_ms.max(self.merge.record_ms(index));
+            let look = PartitionLook {
+                elapsed_ms: millis(elapsed),
+                behind_ms: read_until_ms.map(|at_ms| self.now_ms - at_ms),
+                age_ms: reached_ms.map_or(watched_ms, |at_ms| self.now_ms - at_ms),
+                watched_ms,
+                obstacle: *obstacle,
+                are_others_free: obstacles.contains(&None),
+            };
+            self.watches[index].add(look, health.open_transaction_limit_ms());
+            let is_stalled = self.watches[index].stall.is_some();
+            self.merge.set_stalled(index, is_stalled);
+            if is_stalled {
+                let since_ms = reached_ms.unwrap_or(self.now_ms - watched_ms);
+                self.missing_since_ms = self.missing_since_ms.max(Some(since_ms));
+            }
+        }
+    }
+
+    fn obstacle(&mut self, index: usize, health: &SourceHealth) -> Option<Obstacle> {
+        if self.merge.has_head(index) {
+            return self.framing_of_head(index)?.err().map(|_| Obstacle::Schema);
+        }
+        let read_until_ms = self.merge.read_until_ms(index..index + 1);
+        if read_until_ms >= Some(self.now_ms - 2 * TOLERANCE_MS) {
+            return None;
+        }
+        let partition = &self.queues.partitions[index];
+        let source = self.queues.topics[partition.topic].described.source;
+        Some(
+            match health.has_open_transaction(source, partition.number) {
+                true => Obstacle::Transaction,
+                false => Obstacle::Brokers,
+            },
+        )
+    }
+
+    pub(super) fn stalls(&self, topic: usize) -> Stalls {
+        let all = self.partitions_of(topic);
+        all.filter_map(|(index, number)| Some((number, self.watches[index].stall.clone()?)))
+            .collect()
+    }
+
+    /// See [`Original::missing_since_ms`](streams::task::Original::missing_since_ms).
+    pub(super) fn missing_since_ms(&self) -> Option<i64> {
+        self.missing_since_ms
     }
 
     /// The oldest record of all partitions; `None` if none is ready before `deadline`.
@@ -115,22 +197,30 @@ impl<'q> OrderedReader<'q> {
 
     /// The offsets after the records that were returned, and after the markers of transactions that follow these.
     pub(super) fn next_offsets(&self, topic: usize) -> Offsets {
-        let partitions = self.queues.topics[topic].partitions.clone();
-        (0..).zip(self.merge.next_offsets(partitions)).collect()
+        let all = self.partitions_of(topic);
+        all.map(|(index, number)| (number, self.merge.next_offset(index)))
+            .collect()
     }
 
     /// Moves the `position` of a topic past the records that were returned.
     pub(super) fn advance(&mut self, topic: usize, position: &mut CopyPosition) {
-        let partitions = self.queues.topics[topic].partitions.clone();
-        let returned = self.returned[partitions.clone()].iter_mut();
-        for last in returned.filter_map(Option::take) {
-            let bookmark = Bookmark::of(&last.message, last.time.now_ms);
+        for (index, number) in self.partitions_of(topic) {
             position
-                .bookmarks
-                .insert(last.message.partition(), bookmark);
+                .offsets
+                .insert(number, self.merge.next_offset(index));
+            if let Some(last) = self.returned[index].take() {
+                let bookmark = Bookmark::of(&last.message, last.time.now_ms);
+                position.bookmarks.insert(number, bookmark);
+            }
+            match self.merge.ahead_ms(index) {
+                Some(ahead_ms) => position.ahead_ms.insert(number, ahead_ms),
+                None => position.ahead_ms.remove(&number),
+            };
         }
-        position.offsets = self.next_offsets(topic);
-        position.copied_until_ms = self.merge.read_until_ms(partitions);
+        let queued = &self.queues.topics[topic];
+        if queued.described.offline().next().is_none() {
+            position.copied_until_ms = self.merge.read_until_ms(queued.partitions.clone());
+        }
         position
             .first_start
             .take_if(|start| has_reached(&position.offsets, &start.ends));
@@ -168,11 +258,14 @@ impl<'q> OrderedReader<'q> {
     /// The consumer's position also passes the markers of transactions, and aborted records.
     fn skip_markers(&mut self) -> anyhow::Result<()> {
         let positions = self.queues.consumer.position()?;
-        for topic in &self.queues.topics {
-            for (partition, position) in topic.described.offsets_in(&positions) {
-                let index = topic.partitions.start + usize::try_from(partition)?;
-                if !self.merge.has_head(index) {
-                    self.merge.skip_to(index, position);
+        for (topic, queued) in self.queues.topics.iter().enumerate() {
+            let positions = queued.described.offsets_in(&positions);
+            for (index, number) in self.partitions_of(topic) {
+                if let Some(position) = positions
+                    .get(&number)
+                    .filter(|_| !self.merge.has_head(index))
+                {
+                    self.merge.skip_to(index, *position);
                 }
             }
         }
@@ -240,7 +333,10 @@ impl<'q> OrderedReader<'q> {
 
     /// Moves the oldest record to `returned`, and returns its partition. `None` if it is not known yet, or waits for its schema.
     fn take_oldest(&mut self) -> anyhow::Result<Option<usize>> {
-        let Some((index, framing)) = self.oldest_with_schema(self.now_ms) else {
+        let Some((index, framing)) = self
+            .oldest_with_schema()
+            .or_else(|| self.late_with_schema())
+        else {
             return Ok(None);
         };
         let original = self.merge.take_head(index).context("no record")?;
@@ -249,12 +345,10 @@ impl<'q> OrderedReader<'q> {
         Ok(Some(index))
     }
 
-    fn oldest_with_schema(&mut self, now_ms: i64) -> Option<(usize, Framing)> {
+    fn oldest_with_schema(&mut self) -> Option<(usize, Framing)> {
         let since = self.awaited_schema.take().map(|(_, since)| since);
-        let (index, original) = self.merge.oldest(now_ms)?;
-        let seen_ms = self.merge.next_seen_ms(index).unwrap_or(now_ms);
-        let age = Duration::from_millis((now_ms - seen_ms).try_into().unwrap_or(0));
-        match self.schemas.framing(&original.message, age) {
+        let (index, _) = self.merge.oldest(self.now_ms)?;
+        match self.framing_of_head(index)? {
             Ok(framing) => Some((index, framing)),
             Err(schema) => {
                 self.awaited_schema = Some((schema, since.unwrap_or_else(Instant::now)));
@@ -262,4 +356,22 @@ impl<'q> OrderedReader<'q> {
             }
         }
     }
+
+    /// The oldest record of the stalled partitions that does not wait for its schema.
+    fn late_with_schema(&mut self) -> Option<(usize, Framing)> {
+        self.missing_since_ms?;
+        let mut heads = self.merge.late_heads().into_iter();
+        heads.find_map(|index| Some((index, self.framing_of_head(index)?.ok()?)))
+    }
+
+    /// `None` if the partition has no record.
+    fn framing_of_head(&mut self, index: usize) -> Option<Result<Framing, SchemaRef>> {
+        let seen_ms = self.merge.next_seen_ms(index).unwrap_or(self.now_ms);
+        let age = Duration::from_millis((self.now_ms - seen_ms).try_into().unwrap_or(0));
+        Some(self.schemas.framing(&self.merge.head(index)?.message, age))
+    }
+}
+
+fn millis(time: Duration) -> i64 {
+    time.as_millis().try_into().unwrap_or(i64::MAX)
 }

@@ -1,11 +1,14 @@
 //! One attempt to copy. It lasts until something fails, a source topic changes, or this instance loses partition 0.
+//!
+//! A session reads the topics and partitions that are there at its start. It begins without the others only once these
+//! [count as missing](super::progress).
 
 use std::{
     slice,
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use common::{kafka, process::time::now_ms};
 use rdkafka::{
     TopicPartitionList,
@@ -26,7 +29,7 @@ use super::{
     queues::SourceQueues,
     reader::OrderedReader,
     schemas::OriginalSchemas,
-    topic::{SourceTopic, TopicContext, has_reached, max_message_bytes},
+    topic::{SourceTopic, Stalls, TopicContext, has_reached, max_message_bytes},
 };
 
 /// A transaction collects records for at most this time.
@@ -37,7 +40,7 @@ const BACKLOG_INTERVAL: Duration = Duration::from_millis(400);
 const BACKLOG_AGE_MS: i64 = 5_000;
 /// While all records are skipped, the positions are committed this often. The progress is sampled once a second.
 const SKIPPING_INTERVAL: Duration = Duration::from_millis(500);
-/// How often an idle copier checks the source topics and its consumer group.
+/// How often the copier checks the source topics and its consumer group.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// librdkafka's default of `batch.size`, in bytes.
 const USUAL_BATCH_BYTES: usize = 1_000_000;
@@ -51,7 +54,10 @@ pub(super) struct CopySession<'a> {
     /// Asks for metadata and offsets, and reads no records.
     consumer: kafka::Consumer,
     group: ConsumerGroupMetadata,
+    /// Those that can be read.
     topics: Vec<SourceTopic>,
+    /// Set if a topic or a partition is left out: since when its records are missing, in ms since 1970.
+    left_out_since_ms: Option<i64>,
     /// Of the reports topic.
     max_message_bytes: usize,
 }
@@ -60,17 +66,49 @@ pub(super) struct CopySession<'a> {
 struct CopyState<'q> {
     reader: OrderedReader<'q>,
     meaning: Box<dyn Meaning>,
-    /// As of the last commit.
+    /// Like `stalls`, as of the last commit.
     positions: Vec<CopyPosition>,
+    stalls: Vec<Stalls>,
     histories: Vec<Option<History>>,
 }
 
+/// What a commit stores about a topic.
+struct TopicChange {
+    topic: usize,
+    partitions: Vec<i32>,
+    /// Has anything changed that is not about one partition?
+    is_whole: bool,
+}
+
 impl CopyState<'_> {
-    /// The topics whose positions have moved since the last commit.
-    fn moved(&self) -> Vec<usize> {
-        let has_moved =
-            |topic: &usize| self.reader.next_offsets(*topic) != self.positions[*topic].offsets;
-        (0..self.positions.len()).filter(has_moved).collect()
+    /// The partitions that have moved, stalled or come back since the last commit.
+    fn changes(&self) -> Vec<TopicChange> {
+        let change = |topic: usize| {
+            let (offsets, stalls) = (&self.positions[topic].offsets, self.reader.stalls(topic));
+            let mut changed = self.reader.next_offsets(topic);
+            changed.retain(|partition, next| {
+                offsets.get(partition) != Some(next)
+                    || stalls.get(partition) != self.stalls[topic].get(partition)
+            });
+            (!changed.is_empty()).then(|| TopicChange {
+                topic,
+                partitions: changed.into_keys().collect(),
+                is_whole: false,
+            })
+        };
+        (0..self.positions.len()).filter_map(change).collect()
+    }
+
+    /// Takes the reader's progress in a topic, for a commit.
+    fn advance(&mut self, change: &mut TopicChange) {
+        let position = &mut self.positions[change.topic];
+        let was_first_copy = position.first_start.is_some();
+        self.reader.advance(change.topic, position);
+        change.is_whole = was_first_copy && position.first_start.is_none();
+        self.histories[change.topic].take_if(|_| position.first_start.is_none());
+        let stalls = self.reader.stalls(change.topic);
+        log_stalls(&position.topic, &self.stalls[change.topic], &stalls);
+        self.stalls[change.topic] = stalls;
     }
 
     /// Adds records to `batch`, until its time or its size is used up.
@@ -83,11 +121,28 @@ impl CopyState<'_> {
         {
             let is_backlog = original.time.best_ms(None) < backlog_until_ms;
             deadline = if is_backlog { in_backlog } else { usual };
-            let history = self.histories[original.source].as_ref();
+            let is_its_topic = |position: &CopyPosition| position.topic == original.topic;
+            let mut topics = self.histories.iter().zip(&self.positions);
+            let history =
+                topics.find_map(|(history, at)| history.as_ref().filter(|_| is_its_topic(at)));
             let history = history.filter(|history| history.contains(original.place()));
             batch.add(original, self.meaning.copies(original, history)?)?;
         }
         Ok(())
+    }
+}
+
+fn log_stalls(topic: &str, before: &Stalls, now: &Stalls) {
+    for (partition, cause) in now.iter().filter(|(at, _)| !before.contains_key(at)) {
+        tracing::warn!(
+            topic,
+            partition,
+            cause,
+            "a partition has stalled; the others go on without it"
+        );
+    }
+    for partition in before.keys().filter(|at| !now.contains_key(at)) {
+        tracing::info!(topic, partition, "a stalled partition is back");
     }
 }
 
@@ -107,8 +162,13 @@ impl<'a> CopySession<'a> {
         let Some(positions) = starts else {
             return Ok(());
         };
+        let stalls = session.topics.iter().map(|topic| {
+            let committed = topic.committed(&session.consumer);
+            Ok(committed.context(topic.about())?.1)
+        });
+        let stalls: Vec<Stalls> = stalls.collect::<anyhow::Result<_>>()?;
         // This stores the first starts, so that a later session takes the same records for the histories.
-        session.commit_alone(&positions)?;
+        session.commit_all(&positions, &stalls)?;
         let topics = session.topics.iter().zip(&positions);
         let histories = topics.map(|(topic, position)| {
             let history = session.read_history(topic, position);
@@ -116,10 +176,15 @@ impl<'a> CopySession<'a> {
         });
         let histories = histories.collect::<anyhow::Result<_>>()?;
         let queues = SourceQueues::open(copier, &session.topics, &positions)?;
+        let mut reader = session.reader_of(&queues);
+        for (topic, stalls) in stalls.iter().enumerate() {
+            reader.set_stalls(topic, stalls);
+        }
         session.copy(&mut CopyState {
-            reader: session.reader_of(&queues),
+            reader,
             meaning: (copier.new_meaning)(),
             positions,
+            stalls,
             histories,
         })
     }
@@ -129,6 +194,10 @@ impl<'a> CopySession<'a> {
         schemas: OriginalSchemas,
         is_mine: &'a dyn Fn() -> bool,
     ) -> anyhow::Result<Self> {
+        let consumer: kafka::Consumer = kafka::create(&copier.consumer_config())?;
+        let topics = copier.readable_topics(&consumer)?;
+        let is_complete = topics.len() == copier.from.len()
+            && topics.iter().all(|topic| topic.offline().next().is_none());
         let max_message_bytes =
             max_message_bytes(&copier.kafka.client(&copier.name), &copier.names.reports)?;
         let mut config = transactional(&copier.kafka, &copier.name);
@@ -141,17 +210,19 @@ impl<'a> CopySession<'a> {
         }
         let producer: kafka::Producer = kafka::create(&config)?;
         claim_id(&producer, REQUEST_TIMEOUT)?;
-        let consumer: kafka::Consumer = kafka::create(&copier.consumer_config())?;
-        let topics = copier.from.iter().enumerate().map(|(source, name)| {
-            SourceTopic::describe(&consumer, source, name).context(TopicContext(name.clone()))
-        });
         Ok(Self {
             copier,
             schemas,
             is_mine,
             producer,
             group: consumer.group_metadata().context("no consumer group")?,
-            topics: topics.collect::<anyhow::Result<_>>()?,
+            topics,
+            left_out_since_ms: copier
+                .cluster
+                .source
+                .progress()
+                .missing_since_ms
+                .filter(|_| !is_complete),
             consumer,
             max_message_bytes,
         })
@@ -184,7 +255,11 @@ impl<'a> CopySession<'a> {
         let mut reader = self.reader_of(&queues);
         while !has_reached(&reader.next_offsets(0), history.ends()) {
             ensure!((self.is_mine)(), "this instance has lost partition 0");
-            reader.refresh()?;
+            ensure!(
+                !topic.is_replaced(&self.consumer)?,
+                "the topic was recreated"
+            );
+            reader.refresh(&self.copier.cluster.source)?;
             let deadline = Instant::now() + BATCH_INTERVAL;
             while let Some(original) = reader.next(deadline)? {
                 if history.contains(original.place()) {
@@ -199,25 +274,28 @@ impl<'a> CopySession<'a> {
     fn copy(&self, state: &mut CopyState<'_>) -> anyhow::Result<()> {
         let new_batch = || Batch::new(self.copier, &self.producer, self.max_message_bytes);
         let mut batch = new_batch();
-        let mut checked = Instant::now();
+        let [mut committed, mut checked] = [Instant::now(); 2];
         while (self.is_mine)() {
-            state.reader.refresh()?;
+            state.reader.refresh(&self.copier.cluster.source)?;
+            batch.missing_since_ms = self.left_out_since_ms.max(state.reader.missing_since_ms());
             state.fill(&mut batch)?;
-            let moved = state.moved();
-            if batch.has_begun() || !moved.is_empty() && checked.elapsed() >= SKIPPING_INTERVAL {
+            let changes = state.changes();
+            if batch.has_begun() || !changes.is_empty() && committed.elapsed() >= SKIPPING_INTERVAL
+            {
                 batch.begin()?;
                 // Kafka's client continues in a recreated topic at the old offsets, so the batch could have skipped records.
-                if self.has_any_changed()? {
+                if self.is_any_replaced(&changes)? {
                     return Ok(self.producer.abort_transaction(REQUEST_TIMEOUT)?);
                 }
-                self.commit_moved(state, &moved)?;
+                self.commit_changes(state, changes)?;
                 std::mem::replace(&mut batch, new_batch()).count();
-                checked = Instant::now();
-            } else if checked.elapsed() >= CHECK_INTERVAL {
-                if self.has_any_changed()? {
+                committed = Instant::now();
+            }
+            if checked.elapsed() >= CHECK_INTERVAL {
+                if self.have_topics_changed() {
                     return Ok(());
                 }
-                self.restore_group_offsets(&state.positions)?;
+                self.restore_group_offsets(state)?;
                 checked = Instant::now();
             }
             self.report_health(&state.reader);
@@ -225,66 +303,93 @@ impl<'a> CopySession<'a> {
         Ok(())
     }
 
-    fn has_any_changed(&self) -> anyhow::Result<bool> {
-        for topic in &self.topics {
-            if topic.has_changed(&self.consumer).context(topic.about())? {
+    fn is_any_replaced(&self, changes: &[TopicChange]) -> anyhow::Result<bool> {
+        for topic in changes.iter().map(|change| &self.topics[change.topic]) {
+            if topic.is_replaced(&self.consumer).context(topic.about())? {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    /// Commits the open transaction with the new positions of the `moved` topics.
-    fn commit_moved(&self, state: &mut CopyState<'_>, moved: &[usize]) -> anyhow::Result<()> {
-        for &topic in moved {
-            let position = &mut state.positions[topic];
-            state.reader.advance(topic, position);
-            state.histories[topic].take_if(|_| position.first_start.is_none());
+    /// Has a topic or a partition come or gone? The next session then reports any error.
+    fn have_topics_changed(&self) -> bool {
+        // This takes the logs of the client, which would pile up otherwise.
+        kafka::native::serve_logs(self.consumer.client());
+        let described = self.copier.describe_topics(&self.consumer);
+        !described.flatten().eq(self.topics.iter().cloned())
+    }
+
+    /// Commits the open transaction with the `changes` since the last one.
+    fn commit_changes(
+        &self,
+        state: &mut CopyState<'_>,
+        mut changes: Vec<TopicChange>,
+    ) -> anyhow::Result<()> {
+        for change in &mut changes {
+            state.advance(change);
         }
-        self.commit(&state.positions, moved.iter().copied())?;
+        self.commit(&state.positions, &state.stalls, &changes)?;
         state.meaning.note_commit();
         Ok(())
     }
 
-    /// Kafka deletes the offsets of a group that has committed nothing for some days.
-    fn restore_group_offsets(&self, positions: &[CopyPosition]) -> anyhow::Result<()> {
-        for (topic, position) in self.topics.iter().zip(positions) {
-            if topic.committed(&self.consumer).context(topic.about())? != position.offsets {
-                return self.commit_alone(positions);
+    /// Kafka deletes the offset of a partition for which a group has committed nothing for some days.
+    fn restore_group_offsets(&self, state: &CopyState<'_>) -> anyhow::Result<()> {
+        for (topic, position) in self.topics.iter().zip(&state.positions) {
+            if topic.committed(&self.consumer).context(topic.about())?.0 != position.offsets {
+                return self.commit_all(&state.positions, &state.stalls);
             }
         }
         Ok(())
     }
 
-    fn commit_alone(&self, positions: &[CopyPosition]) -> anyhow::Result<()> {
+    /// Stores the whole `positions` in a transaction of their own.
+    fn commit_all(&self, positions: &[CopyPosition], stalls: &[Stalls]) -> anyhow::Result<()> {
+        let all = positions
+            .iter()
+            .enumerate()
+            .map(|(topic, position)| TopicChange {
+                topic,
+                partitions: position.offsets.keys().copied().collect(),
+                is_whole: true,
+            });
         self.producer.begin_transaction()?;
-        self.commit(positions, 0..positions.len())
+        self.commit(positions, stalls, &Vec::from_iter(all))
     }
 
-    /// Commits the open transaction, and stores the positions of the `moved` topics. The group gets the offsets of all topics,
-    /// because those of an idle one would otherwise expire.
+    /// Commits the open transaction, and stores the parts of the `positions` that the `changes` name.
     fn commit(
         &self,
         positions: &[CopyPosition],
-        moved: impl Iterator<Item = usize>,
+        stalls: &[Stalls],
+        changes: &[TopicChange],
     ) -> anyhow::Result<()> {
-        let producer = &self.producer;
-        for topic in moved {
-            let value = self.copier.positions.encode(&positions[topic].stored())?;
-            let record = BaseRecord::to(&self.copier.names.reports)
-                .partition(0)
-                .key(SourcePosition::KEY);
-            producer
-                .send(record.payload(&value))
-                .map_err(|(error, _)| error)?;
-        }
         let mut offsets = TopicPartitionList::new();
-        for (topic, position) in self.topics.iter().zip(positions) {
-            topic.add_to(&mut offsets, &position.offsets)?;
+        for change in changes {
+            let (topic, position) = (&self.topics[change.topic], &positions[change.topic]);
+            if change.is_whole {
+                self.store(&position.stored_topic())?;
+            }
+            for partition in &change.partitions {
+                self.store(&position.stored_partition(*partition))?;
+                let next = (*partition, position.offsets[partition]);
+                topic.add_to(&mut offsets, next, stalls[change.topic].get(partition))?;
+            }
         }
+        let producer = &self.producer;
         producer.send_offsets_to_transaction(&offsets, &self.group, REQUEST_TIMEOUT)?;
         producer.commit_transaction(REQUEST_TIMEOUT)?;
         Ok(())
+    }
+
+    fn store(&self, position: &SourcePosition) -> anyhow::Result<()> {
+        let value = self.copier.positions.encode(position)?;
+        let record = BaseRecord::to(&self.copier.names.reports)
+            .partition(0)
+            .key(SourcePosition::KEY);
+        let sent = self.producer.send(record.payload(&value));
+        Ok(sent.map_err(|(error, _)| error)?)
     }
 
     fn report_health(&self, reader: &OrderedReader<'_>) {
@@ -298,5 +403,36 @@ impl<'a> CopySession<'a> {
             None if reader.age() < RETRY_INTERVAL => {}
             None => health.copier_works(),
         }
+    }
+}
+
+impl TopicCopier {
+    fn describe_topics(
+        &self,
+        consumer: &kafka::Consumer,
+    ) -> impl Iterator<Item = anyhow::Result<SourceTopic>> {
+        let names = self.from.iter().enumerate();
+        names.map(|(source, name)| SourceTopic::describe(consumer, source, name))
+    }
+
+    /// The topics that exist. Fails while a topic or a partition is gone that does not count as missing yet.
+    fn readable_topics(&self, consumer: &kafka::Consumer) -> anyhow::Result<Vec<SourceTopic>> {
+        let health = &self.cluster.source;
+        let mut topics = Vec::new();
+        for (source, described) in self.describe_topics(consumer).enumerate() {
+            let awaited = match described {
+                Ok(topic) => {
+                    let is_awaited = |partition: &i32| !health.is_missing(source, Some(*partition));
+                    let awaited = topic.offline().find(is_awaited);
+                    topics.push(topic);
+                    awaited.map(|partition| anyhow!("partition {partition} has no leader"))
+                }
+                Err(error) => (!health.is_missing(source, None)).then_some(error),
+            };
+            if let Some(error) = awaited {
+                return Err(error.context(TopicContext(self.from[source].clone())));
+            }
+        }
+        Ok(topics)
     }
 }

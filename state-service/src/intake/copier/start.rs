@@ -1,8 +1,8 @@
 //! Finds where the copier continues in each source topic, even if that has lost records since the last commit.
 
-use std::ops::Range;
+use std::{collections::BTreeMap, ops::Range};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use common::{
     kafka::{
         self,
@@ -11,11 +11,7 @@ use common::{
     process::time::now_ms,
 };
 use rdkafka::{consumer::Consumer as _, producer::FutureRecord};
-use streams::{
-    instance::query::LocalTask,
-    metrics::{count_deleted_records, count_truncated_records},
-    task::source_position::SourcePosition,
-};
+use streams::{instance::query::LocalTask, task::source_position::SourcePosition};
 use tokio::runtime::Handle;
 
 use super::{
@@ -53,11 +49,14 @@ impl TopicCopier {
             topic: topic.name.clone(),
             topic_id: topic.id.clone(),
             cluster_id: consumer.client().fetch_cluster_id(REQUEST_TIMEOUT),
-            offsets: topic.committed(consumer)?,
+            offsets: topic.committed(consumer)?.0,
             ..CopyPosition::default()
         };
-        if let Some(stored) = SourcePosition::stored(&task.store, &topic.name)? {
-            position = position.combined_with(CopyPosition::of(stored), &self.name)?;
+        let mut log = self.single_records(topic)?;
+        let read = |name: &str| SourcePosition::stored(&task.store, name);
+        if let Some(stored) = CopyPosition::load(&topic.name, read)? {
+            let has_records = |bookmarks: &_| has_records(&mut log, topic, bookmarks);
+            position = position.combined_with(stored, &self.name, has_records)?;
         } else if let Some(history_ms) = (self.new_meaning)().history_ms()
             && position.offsets.is_empty()
         {
@@ -68,8 +67,27 @@ impl TopicCopier {
             position.offsets = start.history_offsets(consumer, topic, history_ms)?;
             position.first_start = Some(start);
         }
-        self.fit_to_log(&mut position, consumer, topic)?;
+        ensure!(
+            position.first_start.is_none() || topic.offline().next().is_none(),
+            "the first copy needs a leader for each partition"
+        );
+        self.fit_to_log(&mut position, consumer, &mut log, topic)?;
+        for partition in topic.offline() {
+            position.offsets.entry(partition).or_insert(0);
+        }
+        position
+            .offsets
+            .retain(|partition, _| *partition < topic.partitions);
         Ok(position)
+    }
+
+    /// A reader that fetches little, because more could use up a quota.
+    fn single_records(&self, topic: &SourceTopic) -> anyhow::Result<PartitionReader> {
+        let mut config = self.consumer_config();
+        config
+            .set("fetch.message.max.bytes", "1")
+            .set("queued.min.messages", "1");
+        PartitionReader::new(&config, &topic.name)
     }
 
     /// Moves `position` to offsets that the partitions have, and back to where a partition was truncated.
@@ -77,23 +95,23 @@ impl TopicCopier {
         &self,
         position: &mut CopyPosition,
         consumer: &kafka::Consumer,
+        log: &mut PartitionReader,
         topic: &SourceTopic,
     ) -> anyhow::Result<()> {
         let beginnings = topic.beginnings(consumer)?;
         let ends = topic.ends(consumer)?;
-        let mut config = self.consumer_config();
-        // Only single records are needed, and more could use up a quota.
-        config
-            .set("fetch.message.max.bytes", "1")
-            .set("queued.min.messages", "1");
-        let mut log = PartitionReader::new(&config, &topic.name)?;
+        let losses = self.cluster.query.losses();
         for ((partition, beginning), end) in beginnings.into_iter().zip(ends.values()) {
             let stored = Resume {
                 next: *position.offsets.get(&partition).unwrap_or(&beginning),
                 last: position.bookmarks.remove(&partition),
             };
             let resume = resume_in(log.partition(partition), beginning..*end, stored)?;
-            report_losses(&topic.name, partition, stored.next, resume.next);
+            if resume.next > stored.next {
+                losses.deleted(&topic.name, partition, stored.next..resume.next);
+            } else if resume.next < stored.next {
+                losses.truncated(&topic.name, partition, resume.next..stored.next);
+            }
             position.offsets.insert(partition, resume.next);
             let bookmark = resume.last.map(|last| (partition, last));
             position.bookmarks.extend(bookmark);
@@ -133,6 +151,34 @@ impl TopicCopier {
     }
 }
 
+/// Does the topic have the records of these `bookmarks` at their offsets? One of them must show that, and none may differ.
+fn has_records(
+    log: &mut PartitionReader,
+    topic: &SourceTopic,
+    bookmarks: &BTreeMap<i32, Bookmark>,
+) -> anyhow::Result<bool> {
+    let mut has_any = false;
+    for (partition, last) in bookmarks {
+        if !topic.led.contains(partition) {
+            continue;
+        }
+        let log = log.partition(*partition);
+        let offsets = log.offsets()?;
+        if last.offset < offsets.start {
+            continue;
+        }
+        if last.offset >= offsets.end
+            || !log
+                .first_from(last.offset)?
+                .is_some_and(|found| found.is_same(last))
+        {
+            return Ok(false);
+        }
+        has_any = true;
+    }
+    Ok(has_any)
+}
+
 /// Where to continue in a `log` that has these `offsets`, if the copier had come as far as `stored`.
 fn resume_in(
     log: &mut impl PartitionLog,
@@ -168,29 +214,6 @@ fn cut_before_gap(log: &mut impl PartitionLog, last: &Bookmark) -> anyhow::Resul
     let next = log.first_from(resume.next)?;
     let has_new_records = next.is_some_and(|record| record.offset < last.offset);
     Ok(has_new_records.then_some(Resume::at(resume.next)))
-}
-
-/// The copier continues at `next` instead of `stored`.
-fn report_losses(topic: &str, partition: i32, stored: i64, next: i64) {
-    if next > stored {
-        let deleted = next - stored;
-        tracing::error!(
-            partition,
-            deleted,
-            topic,
-            "the retention of the topic has deleted records before they were copied: give it a longer retention.ms"
-        );
-        count_deleted_records(deleted.unsigned_abs());
-    } else if next < stored {
-        tracing::warn!(
-            partition,
-            topic,
-            stored,
-            offset = next,
-            "the log was truncated; copying from the offset where it was cut"
-        );
-        count_truncated_records((stored - next).unsigned_abs());
-    }
 }
 
 #[cfg(test)]

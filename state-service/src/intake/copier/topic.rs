@@ -3,11 +3,17 @@
 use std::{collections::BTreeMap, fmt};
 
 use anyhow::ensure;
-use common::kafka::{self, KafkaContext, access, topics::topic_id_text};
+use common::kafka::{
+    self, KafkaContext,
+    access::{self, Access, Operation},
+    topics::topic_id_text,
+};
+use itertools::Itertools as _;
 use rdkafka::{
     ClientConfig, Offset, TopicPartitionList,
     admin::{AdminClient, AdminOptions, ResourceSpecifier},
     consumer::Consumer as _,
+    metadata::MetadataPartition,
 };
 use tokio::runtime::Handle;
 
@@ -18,6 +24,12 @@ const USUAL_MESSAGE_BYTES: usize = 1_048_588;
 
 /// The next offset of each partition.
 pub(super) type Offsets = BTreeMap<i32, i64>;
+
+/// Why each of some partitions has stalled. The copier commits that with their offsets, so that all instances learn it.
+pub(super) type Stalls = BTreeMap<i32, String>;
+
+/// The metadata of a stalled partition's offset begins with this.
+const STALLED: &str = "stalled: ";
 
 /// As the context of an error, names the topic that has caused it.
 #[derive(Debug)]
@@ -35,6 +47,8 @@ pub(super) struct SourceTopic {
     pub(super) source: usize,
     pub(super) name: String,
     pub(super) partitions: i32,
+    /// The partitions that have a leader. Only these can be read, or asked for their offsets.
+    pub(super) led: Vec<i32>,
     /// It changes if the topic is created again.
     pub(super) id: Option<String>,
 }
@@ -49,35 +63,56 @@ impl SourceTopic {
         let partitions = metadata
             .topics()
             .first()
-            .map_or(0, |topic| topic.partitions().len());
+            .map_or(&[][..], |topic| topic.partitions());
+        let found = access::topics(consumer.client(), &[name], REQUEST_TIMEOUT)?.pop();
+        let is_refused = found.as_ref().is_some_and(
+            |topic| matches!(&topic.access, Access::Allowed(all) if !all.contains(&Operation::Read)),
+        );
         ensure!(
-            partitions > 0,
+            !partitions.is_empty() && !is_refused,
             "the topic does not exist, or this user may not read it"
         );
-        let found = access::topics(consumer.client(), &[name], REQUEST_TIMEOUT)?;
+        let led = partitions
+            .iter()
+            .filter(|partition| partition.leader() >= 0);
         Ok(Self {
             source,
             name: name.to_owned(),
-            partitions: partitions.try_into()?,
-            id: found.first().and_then(|topic| topic.id).map(topic_id_text),
+            partitions: partitions.len().try_into()?,
+            led: led.map(MetadataPartition::id).sorted().collect(),
+            id: found.and_then(|topic| topic.id).map(topic_id_text),
         })
+    }
+
+    /// The partitions without a leader.
+    pub(super) fn offline(&self) -> impl Iterator<Item = i32> {
+        (0..self.partitions).filter(|partition| self.led.binary_search(partition).is_err())
     }
 
     pub(super) fn about(&self) -> TopicContext {
         TopicContext(self.name.clone())
     }
 
-    /// Was the topic recreated, or has it more partitions now?
-    pub(super) fn has_changed(&self, consumer: &kafka::Consumer) -> anyhow::Result<bool> {
-        // This takes the logs of the client, which would pile up otherwise.
-        kafka::native::serve_logs(consumer.client());
-        Ok(Self::describe(consumer, self.source, &self.name)? != *self)
+    /// Was the topic created again since it was described?
+    pub(super) fn is_replaced(&self, consumer: &kafka::Consumer) -> anyhow::Result<bool> {
+        Ok(Self::describe(consumer, self.source, &self.name)?.id != self.id)
     }
 
-    /// The offsets that the group of `consumer` has committed.
-    pub(super) fn committed(&self, consumer: &kafka::Consumer) -> anyhow::Result<Offsets> {
-        let all = self.all_at(Offset::Invalid)?;
-        Ok(self.offsets_in(&consumer.committed_offsets(all, REQUEST_TIMEOUT)?))
+    /// What the group of `consumer` has committed.
+    pub(super) fn committed(
+        &self,
+        consumer: &kafka::Consumer,
+    ) -> anyhow::Result<(Offsets, Stalls)> {
+        let mut all = TopicPartitionList::new();
+        all.add_partition_range(&self.name, 0, self.partitions - 1);
+        let found = consumer.committed_offsets(all, REQUEST_TIMEOUT)?;
+        let stalls = found.elements().into_iter().filter_map(|one| {
+            Some((
+                one.partition(),
+                one.metadata().strip_prefix(STALLED)?.to_owned(),
+            ))
+        });
+        Ok((self.offsets_in(&found), stalls.collect()))
     }
 
     /// The offset of the oldest record of each partition.
@@ -93,7 +128,7 @@ impl SourceTopic {
     fn look_up_all(&self, consumer: &kafka::Consumer, time: Offset) -> anyhow::Result<Offsets> {
         let offsets = self.look_up(consumer, time)?;
         ensure!(
-            offsets.len() == usize::try_from(self.partitions)?,
+            offsets.len() == self.led.len(),
             "a partition of the topic has no leader"
         );
         Ok(offsets)
@@ -110,28 +145,31 @@ impl SourceTopic {
 
     /// Kafka's client takes a time in place of an offset.
     fn look_up(&self, consumer: &kafka::Consumer, time: Offset) -> anyhow::Result<Offsets> {
-        let found = consumer.offsets_for_times(self.all_at(time)?, REQUEST_TIMEOUT)?;
+        if self.led.is_empty() {
+            return Ok(Offsets::new());
+        }
+        let mut asked = TopicPartitionList::new();
+        for partition in &self.led {
+            asked.add_partition_offset(&self.name, *partition, time)?;
+        }
+        let found = consumer.offsets_for_times(asked, REQUEST_TIMEOUT)?;
         for partition in found.elements() {
             partition.error()?;
         }
         Ok(self.offsets_in(&found))
     }
 
-    fn all_at(&self, offset: Offset) -> anyhow::Result<TopicPartitionList> {
-        let mut list = TopicPartitionList::new();
-        list.add_partition_range(&self.name, 0, self.partitions - 1);
-        list.set_all_offsets(offset)?;
-        Ok(list)
-    }
-
-    /// Adds these offsets of the topic to `list`.
+    /// Adds the `next` offset of a partition to a `list` for a commit, and why the partition has stalled, if it has.
     pub(super) fn add_to(
         &self,
         list: &mut TopicPartitionList,
-        offsets: &Offsets,
+        (partition, next): (i32, i64),
+        stall: Option<&String>,
     ) -> anyhow::Result<()> {
-        for (partition, next) in offsets {
-            list.add_partition_offset(&self.name, *partition, Offset::Offset(*next))?;
+        let mut entry = list.add_partition(&self.name, partition);
+        entry.set_offset(Offset::Offset(next))?;
+        if let Some(why) = stall {
+            entry.set_metadata(format!("{STALLED}{why}"));
         }
         Ok(())
     }

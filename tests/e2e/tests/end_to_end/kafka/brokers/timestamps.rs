@@ -1,8 +1,10 @@
 //! Tests reports topics that have the timestamps of their producers when the service starts.
 
 use anyhow::{Context as _, Result, ensure};
-use e2e::{Application, TIMEOUT, run_test, run_test_with, until};
+use e2e::{Application, TIMEOUT, eventually, run_test, run_test_with, until};
 use rdkafka::admin::{AdminOptions, ResourceSpecifier};
+use reqwest::Method;
+use serde_json::Value;
 use test_servers::Kafka;
 
 use super::{admin, allow, not_ready, own_kafka, settings::kafka_with_policy};
@@ -56,13 +58,20 @@ async fn an_existing_topic_gets_the_brokers_timestamps_and_keeps_its_settings() 
         has_setting(app, RETENTION).await?;
         // The shared Kafka has one broker, so one replica is no reason for a warning.
         ensure!(service.log().lines_with("add replicas").is_empty());
-        Ok(())
+
+        let removed = [(TIMESTAMP_TYPE, "CreateTime")];
+        app.topics()?
+            .configure(&app.names().reports, &removed)
+            .await?;
+        let look = async || Ok(service.log().lines_with("and now has it").len());
+        until("it is restored", 2 * TIMEOUT, look, |count| *count == 2).await?;
+        has_setting(app, (TIMESTAMP_TYPE, "LogAppendTime")).await
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_the_permission_the_service_waits_and_prints_the_command() -> Result<()> {
+async fn without_the_permission_the_service_runs_and_warns_with_the_command() -> Result<()> {
     let authorizer = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
     let settings = [
         ("authorizer.class.name", authorizer),
@@ -82,7 +91,17 @@ async fn without_the_permission_the_service_waits_and_prints_the_command() -> Re
         let api = service.api().await?;
         not_ready(&api, &["--operation DescribeConfigs", &reports]).await?;
         grant("DescribeConfigs").await?;
-        let advice = not_ready(&api, &["kafka-configs", "LogAppendTime"]).await?;
+        service.ready().await?;
+        let advice = eventually("the watchdog has the command", TIMEOUT, async || {
+            let agents: Value = api.request(Method::GET, "/v1/agents", None).await?.json()?;
+            let mut all = agents["alerting"]["problems"]
+                .as_array()
+                .into_iter()
+                .flatten();
+            let problem = all.find(|one| one["reason"] == "topic_setting");
+            Ok(problem.context("no problem")?["detail"].to_string())
+        })
+        .await?;
         ensure!(!service.log().lines_with("kafka-configs").is_empty());
 
         // The test has the same user as the service, so the service must not run while that user may change the topic.

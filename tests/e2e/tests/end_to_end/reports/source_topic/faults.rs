@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs};
 
 use anyhow::{Context as _, Result, ensure};
 use common::{avro::wire, kafka::native::last_header, now_ms};
-use e2e::{Application, Service, TIMEOUT, eventually, run_test, run_test_with, until};
+use e2e::{Application, TIMEOUT, eventually, run_test, run_test_with, until};
 use rdkafka::{
     ClientConfig, Message as _, Offset, TopicPartitionList,
     consumer::{BaseConsumer, Consumer as _},
@@ -74,12 +74,6 @@ impl Probes {
     }
 }
 
-async fn is_serving(service: &Service) -> Result<bool> {
-    let api = service.api().await?;
-    let response = api.request(Method::GET, "/readyz?serving=true", None);
-    Ok(response.await?.status == StatusCode::OK)
-}
-
 /// Reads the reports topic until it has seen `count` copies. Returns the original time of each, by its key.
 fn original_times(app: &Application, count: usize) -> Result<BTreeMap<String, i64>> {
     let consumer: BaseConsumer = ClientConfig::new()
@@ -105,14 +99,13 @@ fn original_times(app: &Application, count: usize) -> Result<BTreeMap<String, i6
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_open_transaction_holds_up_time_and_is_named() -> Result<()> {
+async fn an_open_transaction_holds_up_time_and_is_no_outage() -> Result<()> {
     run_test("source-open", async |app| {
         let probes = Probes::create(app).await?;
         let flags = [
             ("source-topic", &*probes.topic),
             ("partitions", "2"),
             ("freshness", "20s"),
-            ("open-transaction-limit", "1s"),
         ];
         let service = app.scenario("payments", "a", &flags)?;
         probes.has_position(app).await?;
@@ -124,17 +117,18 @@ async fn an_open_transaction_holds_up_time_and_is_named() -> Result<()> {
         // Region 0 of `turns` recovers behind the transaction, before region 1 fails.
         let open = probes.leave_open(app, 0)?;
         probes.send("turns", 0, false).await?;
-        let api = service.api().await?;
-        not_ready(&api, &[&probes.topic, "open transaction on partition 0"]).await?;
+        until_clock_shows(now_ms() + 2_000).await?;
         probes.send("turns", 1, true).await?;
-        let details = problems(&service, &["partition_behind"]).await?;
-        ensure!(details.contains("open transaction"), "{details}");
-        ensure!(is_serving(&service).await?);
         while now_ms() < alarm.since_ms + 25_000 {
             probes.send(BANK, 0, true).await?;
             probes.send(BANK, 1, true).await?;
             until_clock_shows(now_ms() + 2_000).await?;
         }
+        problems(&service, &[]).await?;
+        service.ready().await?;
+        let api = service.api().await?;
+        let list = api.request(Method::GET, "/v1/list", None).await?;
+        ensure!(list.status == StatusCode::OK, "{list:?}");
 
         open.abort_transaction(TIMEOUT)?;
         probes.send(BANK, 2, true).await?;
@@ -215,7 +209,11 @@ async fn a_truncated_topic_is_read_from_where_it_was_cut() -> Result<()> {
         service.restart().await?;
         probes.copied("new", 10).await?;
         probes.copied("kept", 3).await?;
-        ensure!(!service.log().lines_with("was truncated").is_empty());
+        let details = problems(&service, &["reports_lost", "too_few_agents"]).await?;
+        ensure!(
+            details.contains("offsets 3 to 7 of partition 0 were cut off"),
+            "{details}"
+        );
         Ok(())
     })
     .await

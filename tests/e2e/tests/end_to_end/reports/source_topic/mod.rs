@@ -19,6 +19,7 @@ use test_servers::Registry;
 
 mod faults;
 mod several;
+mod troubles;
 
 const SCHEMA: &str = include_str!("../../../../../../scenarios/payments/report.avsc");
 const BANK: &str = "acme-bank";

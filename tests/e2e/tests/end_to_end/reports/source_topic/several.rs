@@ -12,7 +12,6 @@ use rdkafka::producer::Producer as _;
 use serde_json::{Value, json};
 
 use super::{faults::open_transaction, get, problems, state_with, until_clock_shows};
-use crate::kafka::brokers::not_ready;
 
 const RULES: &str = r#"
     name = "hosts"
@@ -33,15 +32,15 @@ const SOURCE_RECORDS: &str = "shared_state_source_records_total";
 
 /// The first sensor writes JSON after the prefix of a registry that is not ours, the second one in the envelope of Kafka Connect,
 /// and the third one Avro.
-struct Sensors<'a> {
+pub(super) struct Sensors<'a> {
     app: &'a Application,
-    topics: Topics,
-    names: [String; 3],
+    pub(super) topics: Topics,
+    pub(super) names: [String; 3],
     encoder: Encoder<Value>,
 }
 
 impl<'a> Sensors<'a> {
-    async fn create(app: &'a Application) -> Result<Self> {
+    pub(super) async fn create(app: &'a Application) -> Result<Self> {
         let topics = app.topics()?;
         let names = ["a", "b", "c"].map(|name| format!("{}.{name}", app.id()));
         fs::write(app.folder().join("hosts.toml"), RULES)?;
@@ -74,7 +73,12 @@ impl<'a> Sensors<'a> {
         Vec::from_iter(sensors.iter().map(one)).join(",")
     }
 
-    fn start(&self, name: &str, sensors: &[usize], more: &[(&str, &str)]) -> Result<Service> {
+    pub(super) fn start(
+        &self,
+        name: &str,
+        sensors: &[usize],
+        more: &[(&str, &str)],
+    ) -> Result<Service> {
         let rules = self.file("hosts.toml");
         let setting = self.setting(sensors);
         let flags = [
@@ -85,7 +89,7 @@ impl<'a> Sensors<'a> {
         self.app.state_service(name, &[&flags, more].concat())
     }
 
-    fn value(
+    pub(super) fn value(
         &self,
         sensor: usize,
         hosts: &[&str],
@@ -111,7 +115,7 @@ impl<'a> Sensors<'a> {
     }
 
     /// The value is also the key, which spreads the records over the partitions.
-    async fn write(&self, sensor: usize, value: &[u8]) -> Result<()> {
+    pub(super) async fn write(&self, sensor: usize, value: &[u8]) -> Result<()> {
         let topic = &self.names[sensor];
         let written = self.topics.produce(topic, None, Some(value), Some(value));
         written.await.map(drop)
@@ -125,12 +129,12 @@ impl<'a> Sensors<'a> {
             .await
     }
 
-    async fn find(&self, sensor: usize, hosts: &[&str]) -> Result<()> {
+    pub(super) async fn find(&self, sensor: usize, hosts: &[&str]) -> Result<()> {
         self.find_at(sensor, hosts, now_ms()).await
     }
 
     /// Waits until the reports topic has exactly these numbers of copies, by host.
-    async fn has_copies(&self, expected: &BTreeMap<String, usize>) -> Result<()> {
+    pub(super) async fn has_copies(&self, expected: &BTreeMap<String, usize>) -> Result<()> {
         let look = async || {
             let mut counts = BTreeMap::new();
             for record in self.topics.read(&self.topics.names().reports).await? {
@@ -146,7 +150,7 @@ impl<'a> Sensors<'a> {
         Ok(())
     }
 
-    async fn verdicts(&self, host: &str) -> Result<Vec<String>> {
+    pub(super) async fn verdicts(&self, host: &str) -> Result<Vec<String>> {
         let states = self.topics.states_of(host).await?.into_iter().flatten();
         Ok(states.map(|state| state.verdict).collect())
     }
@@ -270,10 +274,16 @@ async fn a_stalled_topic_is_named_and_causes_no_false_alarm_or_all_clear() -> Re
             sensors.find(1, &["lasting"]).await?;
         }
         sensors.find(1, &["apart"]).await?;
-        let named = format!("topic {} is behind: an open transaction", sensors.names[1]);
-        not_ready(&service.api().await?, &[&named]).await?;
-        let details = problems(&service, &["partition_behind"]).await?;
+        let details = problems(&service, &["source_stalled"]).await?;
+        let named = format!(
+            "of topic {} has stalled: an open transaction",
+            sensors.names[1]
+        );
         ensure!(details.contains(&named), "{details}");
+        sensors.find(0, &["others"]).await?;
+        sensors.find(2, &["others"]).await?;
+        state_with(&service, "others", "COMPROMISED", 2).await?;
+        service.ready().await?;
         ensure!(sensors.verdicts("lasting").await? == ["CLEAN", "COMPROMISED"]);
 
         open.abort_transaction(TIMEOUT)?;
@@ -283,12 +293,7 @@ async fn a_stalled_topic_is_named_and_causes_no_false_alarm_or_all_clear() -> Re
         let end = states[2].as_ref().context("no state")?;
         ensure!(end.since_ms >= began_ms + 33_000, "{states:?}");
         ensure!(sensors.verdicts("apart").await? == ["CLEAN"]);
-
-        sensors.topics.delete(&sensors.names[2]).await?;
-        let named = format!("topic {}", sensors.names[2]);
-        not_ready(&service.api().await?, &[&named, "does not exist"])
-            .await
-            .map(drop)
+        Ok(())
     })
     .await
 }
