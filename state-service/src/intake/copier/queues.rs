@@ -1,4 +1,5 @@
-//! Fetches the partitions of the source topics, each into a queue of its own.
+//! Fetches the partitions of the source topics, each into a queue of its own. Each topic has a consumer with a client id of
+//! its own, because a quota pauses the whole connection of a client.
 
 use std::{ops::Range, sync::Arc, thread};
 
@@ -17,18 +18,18 @@ const FETCH_BYTES: i32 = 4 << 20;
 const MIN_PARTITION_BYTES: i32 = 64 << 10;
 const MAX_PARTITION_BYTES: i32 = 1 << 20;
 
-/// A consumer with a queue for each partition. Only the thread that has opened it may read.
+/// A queue for each partition. Only the thread that has opened it may read.
 pub(super) struct SourceQueues {
     /// Those of the first topic come first.
     pub(super) partitions: Vec<QueuedPartition>,
     pub(super) topics: Vec<QueuedTopic>,
-    pub(super) consumer: Arc<kafka::Consumer>,
     /// Samples the ends. A quota delays all requests of a connection that fetches, so this client has its own.
     pub(super) sampler: kafka::Consumer,
 }
 
 pub(super) struct QueuedTopic {
     pub(super) described: SourceTopic,
+    pub(super) consumer: Arc<kafka::Consumer>,
     /// The indexes of its partitions that have a leader.
     pub(super) partitions: Range<usize>,
     /// All records from before this time are known to be before the start; in ms since 1970.
@@ -63,40 +64,44 @@ impl SourceQueues {
         let mut queues = Self {
             partitions: Vec::new(),
             topics: Vec::new(),
-            consumer: Arc::new(kafka::create(&consumer_config(copier, partitions))?),
             sampler: copier.uncommitted_client()?,
         };
         for (topic, position) in topics.iter().zip(positions) {
-            queues.add(topic, position).context(topic.about())?;
+            let consumer = kafka::create(&consumer_config(copier, &topic.name, partitions))?;
+            let added = queues.add(Arc::new(consumer), topic, position);
+            added.context(topic.about())?;
         }
-        let mut starts = TopicPartitionList::new();
-        for one in &queues.partitions {
-            let topic = &topics[one.topic].name;
-            starts.add_partition_offset(topic, one.number, Offset::Offset(one.start))?;
-        }
-        // With the queues in place before the assignment, no record can reach the consumer's own queue.
-        queues.consumer.assign(&starts)?;
         Ok(queues)
     }
 
-    fn add(&mut self, topic: &SourceTopic, position: &CopyPosition) -> anyhow::Result<()> {
-        let first = self.partitions.len();
-        for (partition, first_end) in topic.ends(&self.consumer)? {
-            let queue = self.consumer.split_partition_queue(&topic.name, partition);
+    fn add(
+        &mut self,
+        consumer: Arc<kafka::Consumer>,
+        topic: &SourceTopic,
+        position: &CopyPosition,
+    ) -> anyhow::Result<()> {
+        let (first, mut starts) = (self.partitions.len(), TopicPartitionList::new());
+        for (partition, first_end) in topic.ends(&consumer)? {
+            let queue = consumer.split_partition_queue(&topic.name, partition);
             let mut queue = queue.context("cannot create the queue of a partition")?;
             let reader = thread::current();
             queue.set_nonempty_callback(move || reader.unpark());
+            let start = *position.offsets.get(&partition).context("no offset")?;
+            starts.add_partition_offset(&topic.name, partition, Offset::Offset(start))?;
             self.partitions.push(QueuedPartition {
                 queue,
                 topic: self.topics.len(),
                 number: partition,
                 ahead_ms: position.ahead_ms.get(&partition).copied(),
-                start: *position.offsets.get(&partition).context("no offset")?,
+                start,
                 first_end,
             });
         }
+        // With the queues in place before the assignment, no record can reach the consumer's own queue.
+        consumer.assign(&starts)?;
         self.topics.push(QueuedTopic {
             described: topic.clone(),
+            consumer,
             partitions: first..self.partitions.len(),
             read_until_ms: position.copied_until_ms,
         });
@@ -104,9 +109,12 @@ impl SourceQueues {
     }
 }
 
-fn consumer_config(copier: &TopicCopier, partitions: i32) -> ClientConfig {
+/// `partitions` is their number in all topics.
+fn consumer_config(copier: &TopicCopier, topic: &str, partitions: i32) -> ClientConfig {
     let bytes = (FETCH_BYTES / partitions).clamp(MIN_PARTITION_BYTES, MAX_PARTITION_BYTES);
-    let mut config = copier.consumer_config();
+    let mut config = copier
+        .kafka
+        .consumer(&format!("{}-{topic}", copier.name), &copier.name);
     config
         // The next session then finds out which records were deleted.
         .set("auto.offset.reset", "error")

@@ -257,9 +257,8 @@ impl<'q> OrderedReader<'q> {
 
     /// The consumer's position also passes the markers of transactions, and aborted records.
     fn skip_markers(&mut self) -> anyhow::Result<()> {
-        let positions = self.queues.consumer.position()?;
         for (topic, queued) in self.queues.topics.iter().enumerate() {
-            let positions = queued.described.offsets_in(&positions);
+            let positions = queued.described.offsets_in(&queued.consumer.position()?);
             for (index, number) in self.partitions_of(topic) {
                 if let Some(position) = positions
                     .get(&number)
@@ -274,9 +273,11 @@ impl<'q> OrderedReader<'q> {
 
     /// Looks for new records in the partitions without one. Returns whether there are any.
     fn poll_all(&mut self) -> anyhow::Result<bool> {
-        let stray = self.queues.consumer.poll(Duration::ZERO).transpose()?;
-        if stray.is_some() {
-            bail!("a record has bypassed the queue of its partition");
+        for topic in &self.queues.topics {
+            if let Some(stray) = topic.consumer.poll(Duration::ZERO) {
+                stray.context(topic.described.about())?;
+                bail!("a record has bypassed the queue of its partition");
+            }
         }
         let mut has_news = false;
         self.now_ms = now_ms();

@@ -86,7 +86,8 @@ pub(super) async fn quota(world: &World, step: &Step) -> Result<String> {
 async fn configure_copier(world: &World, change: [&str; 2]) -> Result<()> {
     // While this lock is held, all brokers run.
     let kafka = world.kafka.lock().await;
-    let client_id = format!("{}-source", world.app.id());
+    let topic = foreign_topic(&world.app.names().reports);
+    let client_id = format!("{}-source-{topic}", world.app.id());
     let mut command = kafka.tool("org.apache.kafka.tools.ConfigCommand");
     command
         .args(["--bootstrap-server", kafka.bootstrap(), "--alter"])

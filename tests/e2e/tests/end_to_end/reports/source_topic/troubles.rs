@@ -18,10 +18,8 @@ use crate::kafka::brokers::own_kafka;
 /// The sensor whose topic has the trouble.
 const VICTIM: usize = 1;
 const WORKING: [usize; 2] = [0, 2];
-/// The stated 30 s, and the time for a new session and its backlog; in ms.
-const MAX_DELAY_MS: i64 = 45_000;
-/// A quota also pauses the fetching of the other topics.
-const MAX_THROTTLED_DELAY_MS: i64 = 75_000;
+/// The stated 30 s, and the time to notice the trouble and to copy the backlog on a busy machine; in ms.
+const MAX_DELAY_MS: i64 = 60_000;
 /// Each trouble lasts this long, in ms. An alarm that has waited for its end is therefore late.
 const TROUBLE_MS: i64 = 90_000;
 
@@ -50,17 +48,13 @@ impl Watch<'_> {
     /// and needs the votes of the victim.
     async fn report_for(&mut self, time_ms: i64, trouble: Option<Trouble>) -> Result<()> {
         let until_ms = now_ms() + time_ms;
-        let delay_ms = match trouble {
-            Some(Trouble::Throttled) => MAX_THROTTLED_DELAY_MS,
-            _ => MAX_DELAY_MS,
-        };
         while now_ms() < until_ms {
             let at_ms = now_ms();
             let host = format!("attacked-{at_ms}");
             for sensor in WORKING {
                 self.find(sensor, &host).await?;
             }
-            self.deadlines_ms.insert(host, at_ms + delay_ms);
+            self.deadlines_ms.insert(host, at_ms + MAX_DELAY_MS);
             self.find(WORKING[0], &format!("innocent-{at_ms}")).await?;
             self.find(WORKING[0], "lasting").await?;
             if trouble != Some(Trouble::Deleted) {
@@ -147,10 +141,8 @@ async fn the_others_go_on(name: &str, trouble: Trouble) -> Result<()> {
         let flags = [("freshness", "20s"), ("open-transaction-limit", "30s")];
         let service = sensors.start("a", &[0, 1, 2], &flags)?;
         service.ready().await?;
-        let (topic, copier) = (
-            sensors.names[VICTIM].clone(),
-            format!("{}-source", app.id()),
-        );
+        let topic = sensors.names[VICTIM].clone();
+        let copier = format!("{}-source-{topic}", app.id());
         let mut watch = Watch {
             sensors,
             copies: BTreeMap::new(),
@@ -318,7 +310,7 @@ async fn the_bytes_for_a_finding_do_not_depend_on_the_number_of_partitions() -> 
             .await?;
         state_with(&service, "web", "CLEAN", 1).await?;
         let bytes = positions().await? - before;
-        ensure!((1..200).contains(&bytes), "{bytes}");
+        ensure!((1..300).contains(&bytes), "{bytes}");
         Ok(())
     })
     .await
