@@ -179,6 +179,17 @@ impl<S: Scenario> Object<S> {
             .collect()
     }
 
+    /// Call this when an incident may have begun. Without one, an object does not remember which expired votes a mute has ended.
+    #[cold]
+    pub(crate) fn exclude_muted_witnesses(&mut self, mutes: &Mutes, now_ms: i64) {
+        for agent_id in self.muted_witnesses(mutes, now_ms) {
+            self.exclusions
+                .get_or_insert_default()
+                .from_before_mute
+                .insert(agent_id);
+        }
+    }
+
     /// Has a mute ended the vote of this agent for good?
     #[inline(always)]
     pub(crate) fn is_from_before_mute(&self, agent_id: &str) -> bool {

@@ -47,6 +47,9 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         found.add(self.follow_incident(object, cause, found, has_changed || is_due));
         self.measure_incident(object, found, has_changed);
         if has_changed {
+            if self.suppressions.mutes.len() > 0 {
+                object.exclude_muted_witnesses(&self.suppressions.mutes, self.now_ms);
+            }
             self.publish(object);
         }
         if found.has_closed_incident {

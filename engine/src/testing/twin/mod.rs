@@ -144,9 +144,12 @@ impl<S: Scenario> Twins<S> {
                 show(other)
             );
         }
+        let mut rows = first.objects.iter().zip(&second.objects);
         anyhow::ensure!(
             first.objects == second.objects,
-            "the twins store different rows"
+            "the twins store different rows: {:?}",
+            rows.find(|(one, other)| one != other)
+                .map(|(one, other)| [one.1, other.1].map(|row| row.escape_ascii().to_string()))
         );
         snapshot::check(
             &*self.driver.processor().scenario,
