@@ -5,6 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
 };
 
+use common::schema::urls::without_secrets;
 use flate2::read::MultiGzDecoder;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -360,7 +361,10 @@ impl BodyReader<'_> {
         }
     }
 
-    fn add(&mut self, vote: Result<Vote, NoVote>) {
+    fn add(&mut self, mut vote: Result<Vote, NoVote>) {
+        if let Err(NoVote::Refused(why)) = &mut vote {
+            *why = without_secrets(why).into_owned();
+        }
         if self.mapping.has_repeats() {
             self.digest.add(&vote);
         }

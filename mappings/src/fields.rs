@@ -78,13 +78,15 @@ impl<'j> Fields<'j> {
         is_missing
     }
 
-    /// [Hides](urls::hide_queries) the queries of URLs in all fields but the `kept` ones.
-    pub fn hide_queries(&mut self, kept: &[&str]) {
-        let fields = self
-            .0
-            .iter_mut()
-            .filter(|(name, _)| !kept.contains(&&**name));
-        fields.for_each(|(_, value)| change_texts(value, urls::hide_queries));
+    /// [Removes the secrets](urls::without_secrets) of URLs from each field, unless it `is_kept`.
+    pub fn remove_secrets(&mut self, is_kept: impl Fn(&str) -> bool) {
+        for (name, value) in &mut self.0 {
+            let is_clean =
+                matches!(value, Value::String(text) if !urls::may_have_secrets(text.as_bytes()));
+            if !is_clean && !value.is_number() && !is_kept(name) {
+                change_texts(value, urls::without_secrets);
+            }
+        }
     }
 
     /// Moves the fields with these names into a `T`, if there are any and none needs a conversion. That is much faster than

@@ -105,7 +105,10 @@ impl LoggedVote<'_> {
         let event = event.filter(|event| event.has_window && event.is_page())?;
         Some(PageRequest {
             client: event.client?,
-            may_be_proxy: event.is_proxy || event.forwards,
+            is_proxy: event.is_proxy,
+            forwards: event.forwards,
+            path: event.path,
+            status: event.status,
             at_ms: self.observed_ms,
         })
     }

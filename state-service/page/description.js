@@ -10,6 +10,7 @@ import { ask } from "./show.js";
  * @property {?number} agentsForAlarm
  * @property {boolean} countsVotes does the number of votes for each verdict decide?
  * @property {?Example} example
+ * @property {string[]} links the names of the fields that are links
  * @property {Map<string, FieldType>} fields the fields of a report at any depth, by name, in the order of the schema
  * @property {Set<string>} typeNames the names of records and enums, which tag the branches of unions
  */
@@ -34,11 +35,12 @@ function readSchema(schema) {
 
 /**
  * Converts the response of GET /v1/scenario.
- * @param {{agents_for_alarm?: number, counts_votes?: boolean, report_schema?: object, example?: ?Example}} body @returns {Description}
+ * @param {{agents_for_alarm?: number, counts_votes?: boolean, link_fields?: string[], report_schema?: object, example?: ?Example}} body @returns {Description}
  */
 export const descriptionOf = (body) => ({
   agentsForAlarm: body.agents_for_alarm ?? null,
   countsVotes: body.counts_votes ?? false,
+  links: body.link_fields ?? [],
   example: body.example ?? null,
   ...readSchema(body.report_schema),
 });

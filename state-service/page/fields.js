@@ -1,7 +1,8 @@
 // The scenario's own fields of a state: as columns of the list, as its filter, and as facts in a panel.
 
+import { described } from "./description.js";
 import { h, isCause } from "./show.js";
-import { labelOf, labelled, valuesOf } from "./values.js";
+import { isLink, labelOf, labelled, valuesOf } from "./values.js";
 
 /**
  * @typedef {Record<string, string | number | boolean>} Fields
@@ -25,7 +26,7 @@ export function columnsOf(rows) {
   const hasRates = !rows.some((row) => isCause(row.kind)) && rows.some((row) => (row.rate ?? row.peak) != null);
   const hasKinds = rows.some((row) => row.kind);
   const free = (hasRates ? 0 : 2) + (hasKinds ? 0 : 1);
-  return { hasRates, hasKinds, fields: fieldNames(rows).slice(0, free) };
+  return { hasRates, hasKinds, fields: fieldNames(rows).filter((name) => !described.links.includes(name)).slice(0, free) };
 }
 
 /** The heads of the fields' columns. @param {Columns} columns @param {Row[]} rows */
@@ -57,7 +58,7 @@ export function choices(rows, chosen) {
     if (values.size < MAX_CHOICES) found.set(name, values.add(value));
   };
   if (chosen) add(chosen.split(":")[0], chosen.slice(chosen.indexOf(":") + 1));
-  for (const { fields } of rows) for (const name in fields) if (typeof fields[name] !== "number") for (const value of valuesOf(fields[name])) add(name, value);
+  for (const { fields } of rows) for (const name in fields) if (typeof fields[name] !== "number" && !isLink(name, fields[name])) for (const value of valuesOf(fields[name])) add(name, value);
   return [...found].map(([name, values]) => ({ name, values: [...values].sort() })).sort((a, b) => a.name.localeCompare(b.name));
 }
 
@@ -75,5 +76,5 @@ export const fieldFacts = (fields, href) => fieldNames([{ fields }]).map((name) 
   const { label, content } = labelled(name, value);
   const shown = h("bdi", { translate: "no" }, content);
   return [h("dt", { class: "own" }, h("bdi", {}, label)),
-    h("dd", {}, href && typeof value === "string" ? h("a", { href: href(`${name}:${value}`), title: "List the objects with this value" }, shown) : shown)];
+    h("dd", {}, href && typeof value === "string" && !isLink(name, value) ? h("a", { href: href(`${name}:${value}`), title: "List the objects with this value" }, shown) : shown)];
 });

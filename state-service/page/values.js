@@ -45,10 +45,17 @@ function numberText(value, scale) {
 }
 
 /**
+ * Only a field that the scenario declares as a link is one, and only if it has a web address.
+ * @param {string} name @param {unknown} value @param {Description} [description] @returns {value is string}
+ */
+export const isLink = (name, value, { links } = described) => links.includes(name) && typeof value === "string" && /^https?:\/\/\S+$/.test(value);
+
+/**
  * The label and the content of a field. The unit in its name moves to the value.
  * @param {string} name @param {unknown} value @param {Description} [description] @returns {{label: string, content: string | Node}}
  */
 export function labelled(name, value, description = described) {
+  if (isLink(name, value, description)) return { label: labelOf(name), content: h("a", { href: value, target: "_blank", rel: "noopener noreferrer" }, value) };
   if (typeof value !== "number") return { label: labelOf(name), content: typeof value === "boolean" ? (value ? "yes" : "no") : valuesOf(value).join(", ") };
   const atMs = timeMs(name, value, description);
   if (atMs !== null) return { label: labelOf(name.replace(/_ms$/, "")), content: time(atMs, "second") };

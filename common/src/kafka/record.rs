@@ -256,8 +256,8 @@ mod tests {
             let encoder = Encoder::new(Schema::parse(id, STATE).unwrap().into());
             let value = encoder.encode(&state).unwrap();
             assert_eq!(reader.read(&value).await.as_ref(), Ok(&state));
-            // A state may end before its last three fields.
-            let old = &value[..value.len() - 3];
+            // A state may end before its last four fields.
+            let old = &value[..value.len() - 4];
             assert_eq!(reader.read(old).await.as_ref(), Ok(&state));
             let cut = reader.read(&old[..old.len() - 1]).await;
             assert!(matches!(cut, Err(DecodeError::Undecodable(..))), "{cut:?}");

@@ -1,6 +1,6 @@
 //! The fields that a scenario adds to a state.
 
-use std::{collections::BTreeMap, fmt};
+use std::{borrow::Cow, collections::BTreeMap, fmt};
 
 use schemars::JsonSchema;
 use serde::{
@@ -8,12 +8,14 @@ use serde::{
     de::{MapAccess, Visitor},
 };
 
+use super::urls::{cut_outside_logins, without_secrets};
 use crate::avro::put::{self, Put};
 
 /// Texts, numbers and booleans that a scenario adds to a state, such as the team that owns the object. They keep the order in
 /// which they were added.
 ///
-/// A state has at most 16 fields. A name is cut after 64 bytes, and a text after 200.
+/// A state has at most 16 fields. A name is cut after 64 bytes, and a text after 200. URLs in a text lose their logins and
+/// queries. A field that the scenario declares as verbatim or as a link stays as it is, up to 1,000 bytes.
 ///
 /// ```
 /// use common::schema::{FieldValue, Fields};
@@ -27,6 +29,35 @@ pub struct Fields(#[schemars(with = "BTreeMap<String, FieldValue>")] Vec<(String
 
 /// `with` stores no NaN.
 impl Eq for Fields {}
+
+/// The names of the [`Fields`] that messages treat in a special way.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct FieldRoles {
+    /// The scenario declares these as links.
+    pub links: Vec<String>,
+    /// These do not describe the problem, because only reports without one have them.
+    pub outvoted: Vec<String>,
+}
+
+impl FieldRoles {
+    /// `None` if no field has a role.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(links: &[&str], outvoted: Vec<String>) -> Option<Self> {
+        (!links.is_empty() || !outvoted.is_empty()).then(|| Self {
+            links: links.iter().map(ToString::to_string).collect(),
+            outvoted,
+        })
+    }
+}
+
+impl Put for FieldRoles {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.links.put(out);
+        self.outvoted.put(out);
+    }
+}
 
 /// The value of one of the [`Fields`].
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
@@ -45,6 +76,7 @@ pub enum FieldValue {
 
 const MAX_NAME_BYTES: usize = 64;
 const MAX_TEXT_BYTES: usize = 200;
+const MAX_KEPT_BYTES: usize = 1_000;
 
 impl Fields {
     /// Maximum number of fields.
@@ -62,7 +94,7 @@ impl Fields {
         let name = &name[..name.floor_char_boundary(MAX_NAME_BYTES)];
         let mut value = value.into();
         match &mut value {
-            FieldValue::Text(text) => text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES)),
+            FieldValue::Text(text) => text.truncate(cut_outside_logins(text, MAX_KEPT_BYTES).len()),
             FieldValue::Number(number) if !number.is_finite() => return self,
             _ => {}
         }
@@ -72,6 +104,35 @@ impl Fields {
             None => {}
         }
         self
+    }
+
+    /// The fields as a state has them. Texts are cleaned and cut, unless their field `is_kept`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn published(mut self, is_kept: impl Fn(&str) -> bool) -> Self {
+        for (name, value) in &mut self.0 {
+            if let FieldValue::Text(text) = value
+                && !is_kept(name)
+            {
+                if let Cow::Owned(clean) = without_secrets(text) {
+                    *text = clean;
+                }
+                text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
+            }
+        }
+        self
+    }
+
+    /// The URL in the field with this name, if it is a whole one that a browser can open safely.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn url(&self, name: &str) -> Option<&str> {
+        let FieldValue::Text(text) = self.get(name)? else {
+            return None;
+        };
+        let is_web = text.starts_with("https://") || text.starts_with("http://");
+        let is_one_word = !text.contains(|c: char| c.is_whitespace() || c.is_control());
+        (is_web && is_one_word && text.len() < MAX_KEPT_BYTES).then_some(text)
     }
 
     /// The value of the field with this name.
@@ -267,7 +328,7 @@ mod tests {
         for number in 0..20 {
             fields = fields.with(&format!("n{number}"), number);
         }
-        let fields = fields.with("n0", true);
+        let fields = fields.with("n0", true).published(|_| false);
         assert_eq!(fields.iter().count(), Fields::MAX);
         assert_eq!(
             fields.get(&long[..MAX_NAME_BYTES]),

@@ -10,6 +10,7 @@ use crate::avro::{AvroError, Schema};
 const LATER_FIELDS: [&[&str]; 4] = [
     &[
         "reason",
+        "field_roles",
         "first_rate",
         "peak_ms",
         "kind_number",

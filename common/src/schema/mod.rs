@@ -52,7 +52,7 @@ pub use {capability::Capability, check::CheckCodec};
 
 pub use check::{CheckFields, InvalidCheck};
 pub use commands::*;
-pub use fields::{FieldValue, Fields};
+pub use fields::{FieldRoles, FieldValue, Fields};
 #[doc(inline)]
 pub use incident::details::{ActionKind, IncidentAction, IncidentDetails, VerdictChange};
 pub use incident::findings::AgentFinding;

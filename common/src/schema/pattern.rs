@@ -8,7 +8,7 @@ use globset::{Glob, GlobSet, GlobSetBuilder};
 use idna::uts46::{AsciiDenyList, Hyphens, Uts46};
 use ipnet::IpNet;
 
-use super::urls::hide_queries;
+use super::urls::without_secrets;
 
 /// The objects that match any of several patterns. The default matches none.
 ///
@@ -148,11 +148,11 @@ fn spellings(pattern: &str) -> Vec<String> {
     all
 }
 
-/// [Hides](hide_queries) the query in a pattern. Unless `=` follows, a question mark stands for any character.
+/// [Hides](without_secrets) the query in a pattern. Unless `=` follows, a question mark stands for any character.
 #[must_use]
 pub fn without_query(pattern: &str) -> Cow<'_, str> {
     match query_of(pattern) {
-        Some(query) if !query.contains(['*', '[', ']', '{', '}']) => hide_queries(pattern),
+        Some(query) if !query.contains(['*', '[', ']', '{', '}']) => without_secrets(pattern),
         _ => pattern.into(),
     }
 }

@@ -68,6 +68,9 @@ pub struct ObjectState {
     /// The step that has decided the verdict. Old records may lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<VerdictReason>,
+    /// `None` unless some of the `fields` are links, or do not describe the problem.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub field_roles: Option<super::FieldRoles>,
 }
 
 /// The step that has decided a verdict. Later releases can add reasons.

@@ -1,7 +1,7 @@
 //! Hides the secrets in URLs: logins, and queries, which often hold a key, as in `https://shop.example/health?api_key=…`.
 //!
-//! A query becomes `~` and a hash of its text, so two URLs stay two objects. Ids are stored keys, so the result of
-//! [`hide_queries`] must never change.
+//! A query becomes `~` and a hash of its text, so two URLs stay two objects. Ids are stored keys, so the hash must never change,
+//! and a text that [`without_secrets`] has cleaned must stay clean.
 
 use std::{borrow::Cow, ops::Range};
 
@@ -10,24 +10,8 @@ use sha2::{Digest as _, Sha256};
 /// Number of hexadecimal digits of a hash.
 const HASH_DIGITS: usize = 12;
 
-/// Replaces the query of each URL in an id, together with its fragment. The result is borrowed if nothing has changed.
-///
-/// ```
-/// use common::schema::urls::hide_queries;
-///
-/// assert_eq!(hide_queries("shop.example/up?key=7 is down"), "shop.example/up?~043a28139605 is down");
-/// ```
-#[must_use]
-#[inline]
-pub fn hide_queries(text: &str) -> Cow<'_, str> {
-    if text.as_bytes().contains(&b'?') {
-        replace_queries(text, has_host)
-    } else {
-        Cow::Borrowed(text)
-    }
-}
-
-/// Cleans an agent's text before it is published. Also removes logins, and hides the query of a path without a host.
+/// Cleans an id or an agent's text before it is published. Removes the login of each URL, and replaces its query, together with
+/// its fragment. The URL needs no host. The result is borrowed if nothing has changed.
 ///
 /// ```
 /// use common::schema::urls::without_secrets;
@@ -37,20 +21,51 @@ pub fn hide_queries(text: &str) -> Cow<'_, str> {
 #[must_use]
 #[inline]
 pub fn without_secrets(text: &str) -> Cow<'_, str> {
-    if text.bytes().any(|byte| matches!(byte, b'?' | b'@')) {
+    if may_have_secrets(text.as_bytes()) {
         remove_secrets(text)
     } else {
         Cow::Borrowed(text)
     }
 }
 
+/// A quick test for most texts that [`without_secrets`] leaves alone.
+#[must_use]
+#[inline(always)]
+pub fn may_have_secrets(text: &[u8]) -> bool {
+    memchr::memchr2(b'?', b'@', text).is_some()
+}
+
+/// Would [`without_secrets`] change this text?
+#[must_use]
+#[inline]
+pub fn has_secrets(text: &str) -> bool {
+    matches!(without_secrets(text), Cow::Owned(_))
+}
+
+/// Does this text have a query that [`without_secrets`] has replaced?
+#[must_use]
+pub fn has_hidden_query(text: &str) -> bool {
+    text.split_once('?')
+        .is_some_and(|(_, query)| is_hash(query))
+}
+
+/// The first `max_bytes` of a text that is cleaned later. It does not end within a login, which nobody could recognise then.
+#[must_use]
+pub fn cut_outside_logins(text: &str, max_bytes: usize) -> &str {
+    let start = &text[..text.floor_char_boundary(max_bytes)];
+    let authority = start
+        .rfind("://")
+        .map(|at| at + 3)
+        .filter(|_| start.len() < text.len());
+    let cuts_login = |at: &usize| login_bytes(&text[*at..]) > start.len() - at;
+    &start[..authority.filter(cuts_login).unwrap_or(start.len())]
+}
+
 #[cold]
 fn remove_secrets(text: &str) -> Cow<'_, str> {
-    match replace_queries(&without_logins(text), |address| {
-        address.starts_with('/') || has_host(address)
-    }) {
+    match replace_queries(&without_logins(text)) {
         clean if clean == text => Cow::Borrowed(text),
-        clean => Cow::Owned(clean.into_owned()),
+        clean => Cow::Owned(clean),
     }
 }
 
@@ -63,27 +78,25 @@ pub fn without_logins(text: &str) -> Cow<'_, str> {
     let mut parts = text.split("://");
     let mut clean = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let authority = part
-            .split(|c: char| "/?#".contains(c) || c.is_whitespace())
-            .next();
-        let login = authority.and_then(|authority| authority.rfind('@'));
-        clean.extend(["://", &part[login.map_or(0, |at| at + 1)..]]);
+        clean.extend(["://", &part[login_bytes(part)..]]);
     }
     clean.into()
 }
 
-/// Would [`hide_queries`] change this text?
-#[must_use]
-#[inline]
-pub fn has_query(text: &str) -> bool {
-    matches!(hide_queries(text), Cow::Owned(_))
+/// The length of `user:password@` at the start of a URL without its scheme.
+fn login_bytes(url: &str) -> usize {
+    let authority = url
+        .split(|c: char| "/?#".contains(c) || c.is_whitespace())
+        .next();
+    authority
+        .and_then(|authority| authority.rfind('@'))
+        .map_or(0, |at| at + 1)
 }
 
-#[cold]
-fn replace_queries(text: &str, is_address: fn(&str) -> bool) -> Cow<'_, str> {
+fn replace_queries(text: &str) -> String {
     let mut hidden = String::new();
     for word_and_end in text.split_inclusive(ends_url) {
-        match query_in(word_and_end.trim_end_matches(ends_url), is_address) {
+        match query_in(word_and_end.trim_end_matches(ends_url)) {
             Some(query) => hidden.extend([
                 &word_and_end[..query.start],
                 &hash(&word_and_end[query.clone()]),
@@ -92,11 +105,7 @@ fn replace_queries(text: &str, is_address: fn(&str) -> bool) -> Cow<'_, str> {
             None => hidden.push_str(word_and_end),
         }
     }
-    if hidden == text {
-        Cow::Borrowed(text)
-    } else {
-        Cow::Owned(hidden)
-    }
+    hidden
 }
 
 /// No URL can have such a character.
@@ -105,16 +114,14 @@ fn ends_url(character: char) -> bool {
 }
 
 /// Where the query of a word is, unless it is hidden already. The URL needs no scheme, because ids of sites often have none.
-fn query_in(word: &str, is_address: fn(&str) -> bool) -> Option<Range<usize>> {
+fn query_in(word: &str) -> Option<Range<usize>> {
     // The punctuation of a sentence must not change the hash.
     let url = word.trim_end_matches(['.', ',', ':', ';', '!', '?', ')', ']', '\'']);
     let (address, query) = url.split_once('?')?;
-    let is_url = is_address(address) && (address.contains(['/', '.']) || query.contains('='));
+    let may_be_host = address.contains(char::is_alphanumeric);
+    let is_url =
+        address.contains('/') || may_be_host && (address.contains('.') || query.contains('='));
     (is_url && !is_hash(query)).then_some(address.len() + 1..url.len())
-}
-
-fn has_host(address: &str) -> bool {
-    address.contains(char::is_alphanumeric) && !address.starts_with('/')
 }
 
 fn is_hash(query: &str) -> bool {
@@ -156,17 +163,17 @@ mod tests {
                 "Get \"http://a.example?~043a28139605\": timeout (a.example?~3269255b1c51).",
             ),
         ] {
-            assert_eq!(hide_queries(text), expected);
+            assert_eq!(without_secrets(text), expected);
         }
         for text in [
             "a.example/up",
             "is a.example up?",
             "why?not",
-            "GET /?id=1",
+            "add ?agent=NAME",
             "=?a=1",
             "ü?",
         ] {
-            assert!(!has_query(text), "{text}");
+            assert!(!has_secrets(text), "{text}");
         }
     }
 
@@ -176,6 +183,8 @@ mod tests {
             "HTTPConnectionPool(host='shop', port=80): Max retries exceeded with url: /health?api_key=secret (Caused by …)",
             "503 Server Error: Service Unavailable for url: http://probe:secret@shop:8080/health",
             r#"Get "https://secret:***@shop/health?key=secret": context deadline exceeded"#,
+            "Invalid URL '/?key=secret' of shop: No scheme supplied",
+            "curl: (7) Failed to connect to shop, url: ftp://probe:s@cret:secret@shop/",
             "Server returned HTTP response code: 503 for URL: https://probe:secret@shop/?key=secret",
         ] {
             let clean = without_secrets(text);
@@ -192,6 +201,16 @@ mod tests {
         assert_eq!(without_secrets(plain), plain);
     }
 
+    #[test]
+    fn a_cut_leaves_no_part_of_a_login() {
+        let text = "at http://ann:secret@shop/a@b";
+        for bytes in 0..=text.len() {
+            let cut = cut_outside_logins(text, bytes);
+            assert!(!without_secrets(cut).contains("ann"), "{cut}");
+            assert!(cut.len() == bytes || cut == "at http://", "{cut}");
+        }
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(2_000))]
 
@@ -201,9 +220,9 @@ mod tests {
             after in r#"(a|ü|\.|/|\?|=|~|\)| |"){0,6}"#,
         ) {
             let text = format!("{before} a.example/up?key=secret{after}");
-            let once = hide_queries(&text);
+            let once = without_secrets(&text);
             prop_assert!(!once.contains("secret"));
-            prop_assert!(!has_query(&once), "{}", once);
+            prop_assert!(!has_secrets(&once), "{}", once);
         }
     }
 }

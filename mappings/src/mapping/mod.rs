@@ -185,6 +185,8 @@ pub(super) struct EventRule {
     pub(super) distinct: Option<Selectors>,
     pub(super) forwarded: Option<Selectors>,
     #[serde(default)]
+    pub(super) cloudflare_client: Selectors,
+    #[serde(default)]
     pub(super) id: Selectors,
     #[serde(default)]
     pub(super) path: Selectors,
@@ -203,12 +205,16 @@ impl EventRule {
             attack_if,
             distinct,
             forwarded,
+            cloudflare_client,
             id,
             path,
             rule,
         } = self;
         let optional = [status, attack_if, distinct, forwarded];
-        optional.into_iter().flatten().chain([time, id, path, rule])
+        optional
+            .into_iter()
+            .flatten()
+            .chain([time, cloudflare_client, id, path, rule])
     }
 
     /// Does the log have ordinary requests, too, which the mapping does not skip?

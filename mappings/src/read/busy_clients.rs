@@ -1,6 +1,10 @@
 //! Tells the few clients that flood a site from its ordinary visitors, for hooks without a threshold for requests. This code is pure.
 
+use std::collections::HashMap;
+
 use common::schema::events::MostFrequent;
+
+use super::harm::ClientConduct;
 
 /// A client is busy with this many pages in a minute, and stays so for the next minute. People and search engines ask for fewer.
 const BUSY_PAGES: u32 = 200;
@@ -16,8 +20,12 @@ const MAX_DIRECT_MINUTES: u8 = 30;
 #[derive(Clone, Copy)]
 pub struct PageRequest<'r> {
     pub(crate) client: &'r str,
-    /// Is the client a proxy, or does it say that it asks for others?
-    pub(crate) may_be_proxy: bool,
+    /// Is the client a private or trusted address, or a known proxy?
+    pub(crate) is_proxy: bool,
+    /// Does it say that it asks for others?
+    pub(crate) forwards: bool,
+    pub(crate) path: Option<&'r str>,
+    pub(crate) status: Option<u16>,
     /// In ms since 1970.
     pub(crate) at_ms: i64,
 }
@@ -25,9 +33,9 @@ pub struct PageRequest<'r> {
 /// What is known about the sender of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SenderLoad {
-    /// It is not busy.
+    /// It is not busy, does no harm, or is the site's own.
     Ordinary,
-    /// It sends many of the site's requests.
+    /// It sends many of the site's requests, and they [do harm](super::harm).
     BusyClient,
     /// It is busy, but most of the site's visitors come through proxies, so it probably stands for many of them.
     BusyProxy,
@@ -38,6 +46,8 @@ struct Minute {
     /// Since 1970.
     number: i64,
     clients: MostFrequent<COUNTED_CLIENTS>,
+    /// Of the clients that are busy.
+    conducts: HashMap<String, ClientConduct>,
     /// How many more pages have come from clients themselves than from proxies.
     direct_lead: i64,
 }
@@ -58,7 +68,8 @@ impl BusyClients {
         let number = request.at_ms.div_euclid(60_000);
         let mut minute = self.take_minute(number);
         minute.clients.add(request.client);
-        minute.direct_lead += if request.may_be_proxy { -1 } else { 1 };
+        let may_be_proxy = request.is_proxy || request.forwards;
+        minute.direct_lead += if may_be_proxy { -1 } else { 1 };
         self.minutes.push(minute);
 
         let is_busy = self.minutes.iter().any(|minute| {
@@ -67,11 +78,25 @@ impl BusyClients {
         });
         if !is_busy {
             SenderLoad::Ordinary
-        } else if request.may_be_proxy && self.direct_minutes == 0 {
+        } else if may_be_proxy && self.direct_minutes == 0 {
             SenderLoad::BusyProxy
-        } else {
+        } else if !request.is_proxy && self.does_harm(request) {
             SenderLoad::BusyClient
+        } else {
+            SenderLoad::Ordinary
         }
+    }
+
+    /// Counts the page of a busy client in the minute that was used last.
+    fn does_harm(&mut self, request: PageRequest<'_>) -> bool {
+        self.minutes.last_mut().is_some_and(|minute| {
+            let conduct = minute
+                .conducts
+                .entry(request.client.to_owned())
+                .or_default();
+            conduct.add(request.path, request.status);
+            conduct.is_harmful()
+        })
     }
 
     /// Removes a minute from the list, or begins it.
@@ -112,7 +137,10 @@ mod tests {
                     } else {
                         sender
                     },
-                    may_be_proxy: sender == "proxy",
+                    is_proxy: sender == "localhost",
+                    forwards: sender == "proxy",
+                    path: Some("/login"),
+                    status: Some(401),
                     at_ms: minute * 60_000,
                 });
                 assert!(site.minutes.len() <= KEPT_MINUTES);
@@ -124,7 +152,8 @@ mod tests {
     #[test]
     fn a_client_is_busy_if_it_sends_many_pages_and_stands_out() {
         #[rustfmt::skip]
-        let cases: [(&[_], _); 8] = [
+        let cases: [(&[_], _); 9] = [
+            (&[(0, "visitors", 9), (1, "localhost", 5_000)], Ordinary),
             (&[(0, "a", 199)], Ordinary),
             (&[(0, "a", 200)], BusyClient),
             (&[(0, "a", 150), (1, "a", 150)], Ordinary),

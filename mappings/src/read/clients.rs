@@ -64,14 +64,25 @@ impl Proxies {
     }
 
     /// Follows a request back from its `peer` through the `forwarded` addresses, as far as proxies have written them. The client can
-    /// invent the earlier ones. The peer can be a list, too.
-    fn sender(&self, peer: &str, forwarded: &str) -> Option<IpAddr> {
+    /// invent the earlier ones. The peer can be a list, too. If the request has come through Cloudflare, its `own_header` wins.
+    fn sender(
+        &self,
+        peer: &str,
+        forwarded: &str,
+        own_header: impl Fn() -> Option<IpAddr>,
+    ) -> Option<IpAddr> {
         let mut hops = last_first(peer);
         let mut hop = hops.next()?;
         let mut hops = hops.chain(last_first(forwarded));
-        while self.all.contains(hop)
-            && let Some(mut earlier) = hops.find(|earlier| *earlier != hop)
-        {
+        while self.all.contains(hop) {
+            if self.cloudflare.contains(hop)
+                && let Some(client) = own_header()
+            {
+                return Some(client);
+            }
+            let Some(mut earlier) = hops.find(|earlier| *earlier != hop) else {
+                break;
+            };
             // Google appends the client's address, and then the site's own.
             if self.google.contains(hop) {
                 earlier = hops.next().unwrap_or(earlier);
@@ -124,7 +135,12 @@ pub(super) fn read(
         .map(|places| places.joined_text(item));
     let list = list.transpose()?.flatten().unwrap_or_default();
     let is_local = rule.forwarded.is_some() && is_local_socket(&text);
-    let sender = proxies.sender(if is_local { "127.0.0.1" } else { &text }, &list);
+    let of_cloudflare = || parse_client(rule.cloudflare_client.text(item).ok()??.trim());
+    let sender = proxies.sender(
+        if is_local { "127.0.0.1" } else { &text },
+        &list,
+        of_cloudflare,
+    );
     // A server writes `-` if it does not know the client.
     details.is_proxy = sender.map_or(text == "-", |sender| proxies.all.contains(sender));
     details.key = Some(match sender {
@@ -138,6 +154,11 @@ pub(super) fn read(
     };
     details.forwards = !details.is_proxy && sender.is_some_and(is_forwarding);
     Ok(())
+}
+
+/// Does the log name no client for this event, but only proxies?
+pub(super) fn is_unknown(details: &EventDetails) -> bool {
+    matches!(details.key.as_deref(), Some(ALL_PROXIES | "-"))
 }
 
 /// Is this how a server names a peer on its own machine, if not by an address? nginx, HAProxy and Go each have their word for a Unix socket.
@@ -180,7 +201,7 @@ fn parse_address(text: &str) -> Option<IpAddr> {
 #[test]
 fn a_client_has_one_key_however_it_is_spelt() {
     let proxies = Proxies::default();
-    let key = |text| proxies.sender(text, "").map(key_of);
+    let key = |text| proxies.sender(text, "", || None).map(key_of);
     for text in [
         "192.0.2.1",
         " 192.0.2.1",
@@ -223,5 +244,20 @@ fn the_addresses_of_the_listed_networks_are_proxies_and_their_neighbours_are_not
     for address in ends.flat_map(neighbours) {
         let is_listed = networks.iter().any(|network| network.contains(&address));
         assert_eq!(proxies.cloudflare.contains(address), is_listed, "{address}");
+    }
+}
+
+#[test]
+fn the_header_of_cloudflare_wins_only_behind_cloudflare() {
+    let (proxies, cloudflare) = (Proxies::default(), "104.16.0.1");
+    for (peer, forwarded, expected) in [
+        (cloudflare, "203.0.113.9", "192.0.2.1"),
+        // A nearer proxy has replaced the list.
+        ("10.0.0.1", cloudflare, "192.0.2.1"),
+        ("10.0.0.1", "203.0.113.9", "203.0.113.9"),
+        ("203.0.113.9", cloudflare, "203.0.113.9"),
+    ] {
+        let sender = proxies.sender(peer, forwarded, || parse_client("192.0.2.1"));
+        assert_eq!(sender, parse_client(expected), "{peer} {forwarded}");
     }
 }

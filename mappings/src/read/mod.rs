@@ -26,6 +26,8 @@ pub(super) mod busy_clients;
 pub(super) mod clients;
 mod events;
 pub(super) mod expiry;
+mod harm;
+mod hidden_clients;
 pub(super) mod pages;
 pub(super) mod per_site;
 pub(super) mod repeats;

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use super::{
     busy_clients::{BusyClients, SenderLoad},
     events::is_long_connection,
+    hidden_clients::ProxiedRequests,
     request::HookRequest,
     texts::{MAX_TEXT_BYTES, shortened},
     vote::{Event, NoVote, Vote},
@@ -149,6 +150,8 @@ struct LogDoubts {
     /// Of attacks. A scanner that finds the server itself must not end these warnings for good.
     from_proxies: Streak,
     forwarding: Streak,
+    /// Of all requests.
+    proxied: ProxiedRequests,
     /// Of ordinary requests.
     delayed: Streak,
     messages: Streak,
@@ -169,10 +172,11 @@ impl LogDoubts {
             Ok(vote) => {
                 let event = vote.event.as_ref()?;
                 self.has_our_site = true;
-                if event.is_attack {
-                    return self.note_attack(event);
-                }
-                self.note_request(event, arrived_ms.saturating_sub(vote.observed_ms))
+                let hidden = self.proxied.add(&event.details, vote.observed_ms);
+                hidden.or(match event.is_attack {
+                    true => self.note_attack(event),
+                    false => self.note_request(event, arrived_ms.saturating_sub(vote.observed_ms)),
+                })
             }
             // Scanners ask for bare addresses all day.
             Err(NoVote::OtherSite(site)) if site.contains(char::is_alphabetic) => {

@@ -1,6 +1,9 @@
-//! Makes the texts of an item fit for a report: short, and without secrets.
+//! Makes the texts of an item fit for a report: short, and without the secrets that would stay in its check or its path.
 
-use common::schema::{text_list, urls::without_logins};
+use common::schema::{
+    text_list,
+    urls::{cut_outside_logins, without_logins},
+};
 use serde_json::Value;
 
 use crate::mapping::{
@@ -16,7 +19,7 @@ const MAX_LINE_BYTES: usize = 200;
 const MAX_CHECK_ID_BYTES: usize = 200;
 
 pub(super) fn shortened(text: &str, max_bytes: usize) -> &str {
-    &text[..text.floor_char_boundary(max_bytes)]
+    cut_outside_logins(text, max_bytes)
 }
 
 /// The id of the check with this name. The end of a long name becomes a fingerprint, so that names stay different.
@@ -48,7 +51,7 @@ pub(super) fn convert(value: Value, kind: &str) -> Result<Option<Value>, String>
         "int" | "long" => Ok(Some(number()?.round().into())),
         "string" => {
             let text = text_of(value).map_err(|value| wrong(&value, "a text"))?;
-            Ok(text.map(|text| shortened(&without_logins(&text), MAX_TEXT_BYTES).into()))
+            Ok(text.map(|text| shortened(&text, MAX_TEXT_BYTES).into()))
         }
         _ => Ok(Some(value)),
     }

@@ -62,7 +62,10 @@ impl Vote {
         let event = event.filter(|event| event.has_window && event.is_page())?;
         Some(PageRequest {
             client: event.details.key.as_deref()?,
-            may_be_proxy: event.details.is_proxy || event.details.forwards,
+            is_proxy: event.details.is_proxy,
+            forwards: event.details.forwards,
+            path: event.details.path.as_deref(),
+            status: event.details.status,
             at_ms: self.observed_ms,
         })
     }

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use common::schema::urls::hide_queries;
+use common::schema::urls::without_secrets;
 
 use crate::skips::{SkipCause, Skips};
 
@@ -31,6 +31,8 @@ pub(crate) enum WarningCause {
     OnlyProxies,
     /// The latest attackers or the busiest clients, such as this one, say that they ask for others.
     Forwarding(String),
+    /// All the latest requests have come through proxies: private or known ones, or else unknown ones such as this.
+    ClientsHidden(Option<String>),
     /// Many different addresses stand in the place of the site.
     AddressesAsSites,
     /// The latest lines are all messages of the server.
@@ -63,6 +65,11 @@ impl MonitorWarning {
             })
     }
 
+    /// Does it say that the clients in the agent's log cannot be told apart?
+    pub fn is_about_hidden_clients(&self) -> bool {
+        matches!(self.cause, WarningCause::ClientsHidden(_))
+    }
+
     /// Equal for warnings that differ only in their details.
     pub fn topic(&self) -> String {
         format!("{:?} {}", std::mem::discriminant(&self.cause), self.agent)
@@ -87,6 +94,7 @@ impl fmt::Display for MonitorWarning {
                 "the clients of {agent:?}, such as {client}, forward for other clients: if they are your proxies, name them in \
                  --trusted-proxy"
             ),
+            Cause::ClientsHidden(proxy) => clients_hidden(agent, proxy.as_deref()),
             Cause::AddressesAsSites => format!(
                 "in the lines of {agent:?}, many sites are addresses: if the first field is the client, and not the site, write a \
                  mapping with the key `line`"
@@ -110,6 +118,16 @@ impl fmt::Display for MonitorWarning {
     }
 }
 
+fn clients_hidden(agent: &str, unknown_proxy: Option<&str>) -> String {
+    let remedy = match unknown_proxy {
+        Some(proxy) => format!("name your proxies, such as {proxy}, in --trusted-proxy"),
+        None => "let the edge log the client's address; in nginx, add \"$http_x_forwarded_for\" to the end of log_format".to_owned(),
+    };
+    format!(
+        "the log of {agent:?} names only proxies, so attackers and busy clients raise no alarm: {remedy}"
+    )
+}
+
 fn unjudged(agent: &str, path: &str) -> String {
     format!(
         "a record of {agent:?} was skipped, because it lacks the field {path}: correct the mapping, or let it test the field with `is defined`"
@@ -131,7 +149,7 @@ fn wrong_clock(agent: &str, ahead_ms: i64) -> String {
 fn too_late(agent: &str, object: &str, late_ms: i64) -> String {
     let time =
         humantime::format_duration(Duration::from_secs(late_ms.unsigned_abs().div_ceil(1_000)));
-    let object = hide_queries(object);
+    let object = without_secrets(object);
     format!(
         "an event of {agent:?} about {object:?} arrived {time} too late to count: unless it has waited for the end of an outage, check \
          the agent's clock and time zone"

@@ -307,7 +307,7 @@ fn behind_a_proxy_the_forwarded_address_counts_or_all_proxies_as_one() {
     #[rustfmt::skip]
     let cases = [
         ("162.158.0.1", json!({"X-Forwarded-For": "203.0.113.9, 192.0.2.7"}), "192.0.2.7"),
-        ("10.0.0.1", json!({"x-forwarded-for": "192.0.2.7, 162.158.0.1", "CF-Connecting-IP": "203.0.113.9"}), "192.0.2.7"),
+        ("10.0.0.1", json!({"x-forwarded-for": "192.0.2.7, 162.158.0.1", "CF-Connecting-IP": "203.0.113.9"}), "203.0.113.9"),
         ("162.158.0.1", json!({"CF-Connecting-IP": "2001:db8:0:7::1"}), "2001:db8::/56"),
         ("10.0.0.1", json!({"X-Real-IP": "192.0.2.7"}), "192.0.2.7"),
         ("10.0.0.1", json!({"X-Real-IP": "192.0.2.7", "CF-Connecting-IP": "203.0.113.9"}), "192.0.2.7"),

@@ -212,7 +212,7 @@ fn alert(changes: &Value) -> Value {
 #[test]
 fn prometheus() {
     let body = json!([
-        alert(&json!({"annotations": {"latency_ms": "5001.5", "summary": "https://me:secret@a is down"}})),
+        alert(&json!({"annotations": {"latency_ms": "5001.5", "summary": "https://a is down"}})),
         alert(&json!({"labels": {"module": "ipv6"}})),
         alert(&json!({"labels": {"instance": "b"}, "endsAt": "2026-01-31T11:59:00Z"})),
         alert(&json!({"labels": {"instance": "c"}, "endsAt": "0001-01-01T00:00:00Z"})),

@@ -139,27 +139,46 @@ impl Mailer {
         connected
     }
 
+    /// If a filter may have refused the mail, sends it again without the text of agents.
     pub(super) async fn send(&self, to: &Mailbox, notice: &Notice) -> Attempt {
-        match self.writer.write(notice, to) {
-            Ok(mail) => Attempt {
-                answer: self.attempt(to, &mail.bytes).await,
-                title: format!("{} {}", mail.subject, mail.message_id),
-            },
-            Err(error) => Attempt {
-                answer: SendResult::failed(Delivery::Refused, format!("{error:#}")),
-                title: "a mail that cannot be written".to_owned(),
-            },
+        let mail = match self.writer.write(notice, to) {
+            Ok(mail) => mail,
+            Err(error) => {
+                return Attempt {
+                    answer: SendResult::failed(Delivery::Refused, format!("{error:#}")),
+                    title: "a mail that cannot be written".to_owned(),
+                };
+            }
+        };
+        let mut outcome = self.offer(to, &mail.bytes).await;
+        if let Ok(refused) = &outcome
+            && refused.may_be_about_content()
+            && let Ok(shorter) = self.writer.write_without_agent_text(notice, to)
+        {
+            let reply = &refused.answer.detail;
+            tracing::warn!(%to, reply, "the server refuses the content of a mail; sending it without the text of agents");
+            outcome = self.offer(to, &shorter.bytes).await;
+        }
+        Attempt {
+            answer: self.judge(to, outcome),
+            title: format!("{} {}", mail.subject, mail.message_id),
         }
     }
 
-    pub(super) async fn attempt(&self, to: &Mailbox, bytes: &[u8]) -> SendResult {
-        let connection = match self.connect().await {
-            Ok(connection) => connection,
-            Err(answer) => return answer,
-        };
-        let SmtpOutcome { step, answer } = self.send_on(connection, to, bytes).await;
-        let mut refusals = self.server.refusals.lock();
-        refusals.judge(to.email.as_ref(), step.phase(), answer, Instant::now())
+    /// Fails if there is no connection.
+    async fn offer(&self, to: &Mailbox, bytes: &[u8]) -> Result<SmtpOutcome, SendResult> {
+        let connection = self.connect().await?;
+        Ok(self.send_on(connection, to, bytes).await)
+    }
+
+    fn judge(&self, to: &Mailbox, outcome: Result<SmtpOutcome, SendResult>) -> SendResult {
+        match outcome {
+            Ok(SmtpOutcome { step, answer }) => {
+                let mut refusals = self.server.refusals.lock();
+                refusals.judge(to.email.as_ref(), step.phase(), answer, Instant::now())
+            }
+            Err(answer) => answer,
+        }
     }
 
     /// Sends a mail for `notifier test`, on a connection of its own.

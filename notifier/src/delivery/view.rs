@@ -5,7 +5,7 @@ use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 use common::schema::{
     Basis, Evidence, ObjectState, PER_SECOND, Severity,
     number::{label, readable},
-    urls::{has_query, hide_queries, without_secrets},
+    urls::{has_secrets, without_secrets},
     with_unit,
 };
 use itertools::Itertools as _;
@@ -49,6 +49,8 @@ pub(super) struct TemplateData {
     is_reminder: bool,
     /// See [`Notice::is_late`].
     is_late: bool,
+    /// Is the text of agents left out, because the mail server has refused it?
+    is_shortened: bool,
     /// Does one of the alarms stay until an operator releases it?
     has_held: bool,
     /// The objects by verdict, the most serious first.
@@ -166,6 +168,8 @@ struct ObjectData {
     why: Option<String>,
     /// A [`FieldsData`].
     fields: minijinja::Value,
+    /// The names of the `fields` that are links.
+    links: Vec<String>,
     /// Only for an expected agent, an outage or a warning: sentences about it. The first says what is wrong, or why that has ended.
     about_agent: Vec<String>,
     #[serde(rename = "override")]
@@ -215,6 +219,7 @@ impl TemplateData {
             subject: subject(notice, &groups),
             is_reminder: notice.is_reminder,
             is_late: notice.is_late,
+            is_shortened: false,
             has_held: objects.iter().any(|object| object.is_held),
             guides: guides(&objects),
             left_out: notice.left_out,
@@ -241,6 +246,18 @@ impl TemplateData {
     /// For a sample: gives each object this sentence, as if it stood for an outage.
     pub(super) fn with_sentence(mut self, sentence: &str) -> Self {
         self.change_objects(|object| object.about_agent = vec![sentence.to_owned()]);
+        self
+    }
+
+    /// For a mail that replaces a refused one. Its links name no object, and the watchdog's sentences pass through `defuse`.
+    pub(super) fn after_refusal(mut self, defuse: impl Fn(&str) -> String) -> Self {
+        let overview = self.api_url.clone();
+        self.is_shortened = true;
+        self.change_objects(|object| {
+            object.url.clone_from(&overview);
+            object.reason = defuse(&object.reason);
+            object.about_agent = object.about_agent.iter().map(|text| defuse(text)).collect();
+        });
         self
     }
 
@@ -453,8 +470,8 @@ impl ObjectData {
         let about_agent = sentences(item, clock);
         let findings = FindingData::all(item, clock, amount);
         Self {
-            object_id: one_line(&hide_queries(&state.object_id)),
-            name: name(&state.object_id),
+            object_id: one_line(&without_secrets(&state.object_id)),
+            name: fields::with_monitor(name(&state.object_id), state),
             key: key(config, item),
             labels: item.alert.iter().flat_map(|a| a.labels.clone()).collect(),
             verdict: words(&state.verdict),
@@ -503,6 +520,7 @@ impl ObjectData {
             },
             why: why.filter(|_| item.is_object()),
             fields: FieldsData::of(state.fields.as_ref()),
+            links: fields::links(state),
             about_agent,
             override_: state.override_.as_ref().map(|o| OperatorAction {
                 verdict: Some(words(&o.verdict)),
@@ -532,7 +550,7 @@ pub(super) fn link(config: &Config, item: &NoticeItem) -> Option<String> {
         Subject::Warning(warning) if warning.cause.condition().about == About::Agent => agents,
         Subject::Agent(_) => agents,
         Subject::Outage(_) | Subject::Warning(_) => base,
-        Subject::Object => page_of(&base, &hide_queries(&item.state.object_id)),
+        Subject::Object => page_of(&base, &without_secrets(&item.state.object_id)),
     })
 }
 
@@ -576,8 +594,8 @@ fn agents(state: &ObjectState, votes: (Option<usize>, usize)) -> Option<String> 
 
 fn reason(item: &NoticeItem) -> &'static str {
     match item.state.basis {
-        _ if item.state.verdict == DELETED && has_query(&item.state.object_id) => {
-            "it has moved to a new id, which hides the query of its URL"
+        _ if item.state.verdict == DELETED && has_secrets(&item.state.object_id) => {
+            "it has moved to a new id, which hides the secrets of its URL"
         }
         _ if item.state.verdict == DELETED => "an operator has deleted it",
         _ if item.state.verdict == STATE_LOST => {
@@ -632,7 +650,7 @@ fn name(object_id: &str) -> String {
     }
     match idna::domain_to_unicode(object_id) {
         (name, Ok(())) if object_id.contains("xn--") && !object_id.contains('/') => one_line(&name),
-        _ => one_line(&hide_queries(object_id)),
+        _ => one_line(&without_secrets(object_id)),
     }
 }
 

@@ -318,6 +318,7 @@ pub(super) fn normal_state(
         why: None,
         unit: None,
         kept_until_ms: None,
+        field_roles: None,
         reason: None,
         fields: None,
         incident: None,

@@ -31,7 +31,7 @@ use std::{
 
 use common::{
     http::notices::UnroutedAlarms,
-    schema::{ObjectState, urls::has_query},
+    schema::{ObjectState, urls::has_secrets},
 };
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
@@ -468,9 +468,9 @@ impl NotificationPolicy {
     pub(crate) fn deleted(&mut self, object_id: &str, deleted_ms: i64, now_ms: i64) {
         self.reconciliation.forget(object_id);
         if let Some(object) = self.objects.get_mut(object_id) {
-            // An object whose id shows a query has only moved to a new id, where its alarm continues. Pagers and webhooks
+            // An object whose id shows a secret has only moved to a new id, where its alarm continues. Pagers and webhooks
             // need the end of their alert, but people would take it for an all-clear.
-            if has_query(object_id) && object.tracked.level() == Level::Alarm {
+            if has_secrets(object_id) && object.tracked.level() == Level::Alarm {
                 object
                     .told
                     .retain(|(to, _)| !self.routes.kind(to).is_for_people());

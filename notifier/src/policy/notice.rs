@@ -545,6 +545,7 @@ impl NoticeItem {
         self.counted_ms = Some(now_ms);
         self.state.why.clone_from(&state.why);
         self.state.fields.clone_from(&state.fields);
+        self.state.field_roles.clone_from(&state.field_roles);
         if is_alone {
             self.state.votes.clone_from(&state.votes);
             shorten(&mut self.state);

@@ -257,6 +257,8 @@ impl Scenario for FromFile {
             forget_after,
             held,
             state_fields: _,
+            verbatim_fields: _,
+            link_fields: _,
         } = &*rules.scenario;
         let votes = rules.votes().meaning();
         let mut meaning = format!(
@@ -412,6 +414,14 @@ impl Scenario for FromFile {
     #[inline]
     fn report_fields(&self) -> &[&'static str] {
         &self.file.state_fields
+    }
+
+    fn verbatim_fields(&self) -> &[&'static str] {
+        &self.file.verbatim_fields
+    }
+
+    fn link_fields(&self) -> &[&'static str] {
+        &self.file.link_fields
     }
 
     fn report_field(report: &Read<'_>, name: &str) -> Option<FieldValue> {

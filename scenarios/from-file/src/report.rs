@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, fmt};
 
-use engine::schema::{FieldValue, Verdict as _, number::label, urls::without_secrets};
+use engine::schema::{FieldValue, Verdict as _, number::label};
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{self, DeserializeSeed, IgnoredAny, VariantAccess as _, Visitor},
@@ -120,7 +120,7 @@ impl<'r> Read<'r> {
         let (_, value) = fields.find(|(place, _)| shape().field_names[*place] == name)?;
         match *value {
             PlainValue::Text("") => None,
-            PlainValue::Text(text) => Some(without_secrets(text).into_owned().into()),
+            PlainValue::Text(text) => Some(text.into()),
             PlainValue::Boolean(value) => Some(value.into()),
             PlainValue::Number(real) if !real.is_finite() => None,
             PlainValue::Number(real) => {

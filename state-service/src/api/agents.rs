@@ -12,7 +12,7 @@ use common::{
         access::{Caller, Peer},
     },
     process::time::now_ms,
-    schema::{MuteAgent, UnmuteAgent, urls::hide_queries},
+    schema::{MuteAgent, UnmuteAgent, urls::without_secrets},
 };
 use mappings::login::Login;
 use schemars::JsonSchema;
@@ -185,7 +185,7 @@ pub(super) fn note_refusal<A>(
         let reason = format!(
             "{}: {}",
             &path[..path.floor_char_boundary(100)],
-            hide_queries(problem.detail())
+            without_secrets(problem.detail())
         );
         context
             .senders

@@ -247,7 +247,7 @@ fn answer(app: &ScenarioApp, sender: &Sender, mut ingested: Ingested) -> Receive
     let senders = &app.agents.senders;
     let now_ms = now_ms();
     for (_, warning) in &ingested.warnings {
-        senders.warned(sender, &warning.agent, &warning.to_string(), now_ms);
+        senders.warned(sender, warning, now_ms);
     }
     sender.attribute_refusal(ingested.refused_agent.take());
     let speakers = std::mem::take(&mut ingested.speakers);

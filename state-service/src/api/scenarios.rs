@@ -52,6 +52,8 @@ pub(crate) struct ScenarioDescription {
     agents_for_alarm: usize,
     /// Does the number of votes for each verdict decide? It does not if votes are numbers, or if the rule reads the reports.
     counts_votes: bool,
+    /// The names of the fields that are links.
+    link_fields: Vec<&'static str>,
     /// The Avro schema of a report.
     report_schema: Value,
     /// Null if the scenario rejects the generated report.
@@ -64,6 +66,7 @@ pub(super) async fn describe(app: App) -> Json<ScenarioDescription> {
     Json(ScenarioDescription {
         agents_for_alarm: app.agents.needed_for_alarm(),
         counts_votes: scenario.counts_votes(),
+        link_fields: scenario.link_fields().to_vec(),
         report_schema: serde_json::from_str(scenario.report_schema().text()).unwrap_or_default(),
         example: ExampleReport::of(scenario),
     })

@@ -9,12 +9,12 @@ use std::{
 };
 
 use common::process::recent::RecentNames;
-use mappings::{Skips, Speakers, login::Login};
+use mappings::{MonitorWarning, Skips, Speakers, login::Login};
 use parking_lot::Mutex;
 use streams::task::fates::Fates;
 
 use super::{
-    alerting::AlertingFacts,
+    alerting::{AlertingFacts, Condition},
     list::{Fault, InstanceAgents},
     skips::SkipLog,
 };
@@ -26,6 +26,8 @@ const SEEN_FOR_MS: i64 = 24 * 3_600_000;
 /// Maximum length of a sender's name and of a reason, in bytes.
 const MAX_NAME_BYTES: usize = 100;
 const MAX_REASON_BYTES: usize = 400;
+/// A log counts as fixed once it has arrived for this time without a warning about its clients, in ms.
+const CLIENTS_FIXED_MS: i64 = 10 * 60_000;
 /// Maximum number of log lines in a minute about agents, and about unknown senders.
 const MAX_LINES: usize = 50;
 
@@ -67,6 +69,8 @@ struct Requests {
     addresses: Seen,
     senders: Seen,
     warning: Option<Fault>,
+    /// The last warning that the clients in the agent's log cannot be told apart.
+    hidden_clients: Option<Fault>,
     refusal: Option<Fault>,
     skips: SkipLog,
 }
@@ -191,11 +195,15 @@ impl SenderLog {
         }
     }
 
-    /// Notes that a request was accepted with a warning about this agent.
-    pub(crate) fn warned(&self, sender: &Sender, agent: &str, warning: &str, now_ms: i64) {
+    /// Notes that a request was accepted with a warning about an agent.
+    pub(crate) fn warned(&self, sender: &Sender, warning: &MonitorWarning, now_ms: i64) {
+        let agent = &warning.agent;
         let may_report = sender.login.iter().all(|login| login.may_report_as(agent));
         if may_report && let Some(known) = self.agents.lock().0.entry(agent, now_ms) {
-            known.warning = Some(sender.fault(202, warning, now_ms));
+            known.warning = Some(sender.fault(202, &warning.to_string(), now_ms));
+            if warning.is_about_hidden_clients() {
+                known.hidden_clients.clone_from(&known.warning);
+            }
         }
     }
 
@@ -253,6 +261,17 @@ impl SenderLog {
         for (agent_id, known) in self.agents.lock().0.iter(now_ms) {
             facts.add_requests(agent_id, &known.fates);
             facts.add_needed_fields(agent_id, &known.skips.fields);
+            if let Some(warning) = &known.hidden_clients
+                && known.fates.counted_ms < Some(warning.at_ms + CLIENTS_FIXED_MS)
+            {
+                facts.add(
+                    &Condition::ClientsHidden {
+                        agent_id,
+                        why: &warning.reason,
+                    },
+                    now_ms,
+                );
+            }
         }
     }
 

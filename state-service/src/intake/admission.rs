@@ -128,6 +128,9 @@ impl Admission {
         check_login(&report.agent, origin)?;
         let report = self.with_new_id(report)?;
         self.check_object(&report, origin)?;
+        self.scenario
+            .check_not_trusted(&report.object)
+            .map_err(|why| Rejected::new(Reason::Refused, why))?;
         let max_ahead_ms = self.max_ahead_ms.unwrap_or(i64::MAX);
         check_time(&report.agent, report.observed_at_ms, now_ms(), max_ahead_ms)?;
         self.check_size(&report.value)?;
@@ -149,7 +152,9 @@ impl Admission {
         origin: &ReportOrigin<'_>,
     ) -> Result<EncodedReport, NotAdmitted> {
         let added = origin.complete(&mut fields).map_err(malformed)?;
-        fields.hide_queries(&STORED_NAMES);
+        fields.remove_secrets(|name| {
+            STORED_NAMES.contains(&name) || self.scenario.is_kept_field(name)
+        });
         let must_be_known = |name: &str| origin.is_strict && !added.contains(&name);
         let schema_ids = [&self.checks_schema, &self.window_schema]
             .map(|slot| slot.get().map(|schema| schema.written_id()));

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use common::{process::time::now_ms, schema::urls::hide_queries};
+use common::{process::time::now_ms, schema::urls::without_secrets};
 use mappings::{
     CHUNK_ITEMS, Hooks, MappedBody, MessageDigest, MonitorWarning, Skips, Speakers, fields::Fields,
     login::Login,
@@ -114,7 +114,7 @@ impl RequestIntake {
         login: Option<&Login>,
         deadline: Option<Instant>,
     ) -> ObjectResult<(WriteReceipt, String)> {
-        let id = hide_queries(&id).into_owned();
+        let id = without_secrets(&id).into_owned();
         let id = self.objects.stored_id(id, Duration::ZERO).await?;
         let arrived_ms = now_ms();
         let origin = ReportOrigin {

@@ -1,4 +1,4 @@
-//! Moves objects whose stored ids show the query of a URL to the ids in which it is [hidden](common::schema::urls).
+//! Moves objects whose stored ids show the login or the query of a URL to the ids in which these are [hidden](common::schema::urls).
 //!
 //! The new id usually belongs to another partition. So the owner writes the object's votes and its operators' commands to the
 //! reports topic again, under the new id, and then deletes the object. An interrupted move is simply repeated.
@@ -13,7 +13,8 @@ use anyhow::{Result, ensure};
 use common::{
     process::time::now_ms,
     schema::{
-        Command, DeleteObject, IfVersion, SetAcknowledgement, SetSilence, SetState, urls::has_query,
+        Capability, Command, DeleteObject, IfVersion, SetAcknowledgement, SetSilence, SetState,
+        urls::has_secrets,
     },
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -47,6 +48,9 @@ pub(crate) async fn move_urls(objects: Arc<ObjectService>) {
     let mut searched = BTreeSet::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
+        if !query.all_have(Capability::NewSections) {
+            continue;
+        }
         let tasks = query.local_tasks().into_iter();
         let owned = BTreeSet::from_iter(tasks.map(|task| task.partition));
         searched.retain(|partition| owned.contains(partition));
@@ -88,7 +92,7 @@ impl ObjectService {
     async fn move_url(&self, id: String, row: Vec<u8>) -> Result<()> {
         let object = StoredObject::decode(&row).map_err(anyhow::Error::msg)?;
         let new_id = self.scenario.new_id(&id).into_owned();
-        if new_id.len() > self.max_object_id_bytes || has_query(&new_id) {
+        if new_id.len() > self.max_object_id_bytes || has_secrets(&new_id) {
             tracing::error!(
                 new_id,
                 "an object cannot get this id: raise --max-object-id-bytes"
@@ -104,7 +108,7 @@ impl ObjectService {
         self.delete_unchanged(&object, id).await?;
         tracing::info!(
             new_id,
-            "an object has a new id, without the query of its URL"
+            "an object has a new id, without the secrets of its URL"
         );
         Ok(())
     }
@@ -213,7 +217,7 @@ fn find_urls(store: &Store, from: &[u8]) -> Result<(Vec<FoundObject>, Option<Vec
         rows += 1;
         if rows > ROWS_AT_ONCE {
             next = Some(key.to_vec());
-        } else if let Some(id) = str::from_utf8(&key[1..]).ok().filter(|id| has_query(id)) {
+        } else if let Some(id) = str::from_utf8(&key[1..]).ok().filter(|id| has_secrets(id)) {
             found.push((id.to_owned(), row.to_vec()));
         }
         next.is_none()

@@ -237,9 +237,15 @@ impl ObjectService {
         part
     }
 
-    /// The rules are part of the tag, because they say which objects are left out.
+    /// The rules and the trusted networks are part of the tag, because they say which objects are left out.
     fn tag(&self, digest: IdDigest, form: ListForm) -> String {
-        let rules = self.scenario.rule_file().unwrap_or_default();
+        let mut rules = self.scenario.rule_file().unwrap_or_default().to_owned();
+        rules.extend(
+            self.scenario
+                .trusted_networks()
+                .iter()
+                .map(ToString::to_string),
+        );
         format!(
             "{}{}-{:016x}",
             ["l", "c", "e"][form as usize],

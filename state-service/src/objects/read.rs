@@ -217,7 +217,11 @@ impl ObjectService {
             None => writer.read(datum).map_err(ObjectError::internal)?,
         };
         // An agent that writes to Kafka can send whole URLs.
-        fields::change_texts(&mut report, urls::without_secrets);
+        for (name, value) in report.as_object_mut().into_iter().flatten() {
+            if !self.scenario.is_kept_field(name) {
+                fields::change_texts(value, urls::without_secrets);
+            }
+        }
         // Releases without checks have stored reports without validating these fields.
         let check = self
             .scenario

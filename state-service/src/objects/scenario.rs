@@ -3,7 +3,8 @@
 //! The API knows its scenario only as an [`AnyScenario`], so it is compiled once, and not again for each scenario. The
 //! processor knows the type, because its speed matters.
 
-use std::{borrow::Cow, collections::BTreeMap};
+use ipnet::IpNet;
+use std::{borrow::Cow, collections::BTreeMap, net::IpAddr};
 
 use common::{
     avro::Schema,
@@ -61,6 +62,8 @@ pub(crate) trait AnyScenario: Send + Sync {
     fn question(&self) -> Option<&str>;
     fn rule_file(&self) -> Option<&str>;
     fn report_fields(&self) -> &[&'static str];
+    fn link_fields(&self) -> &[&'static str];
+    fn is_kept_field(&self, name: &str) -> bool;
     fn report_schema(&self) -> &Schema;
     /// Does the number of votes for each verdict decide? It does not if votes are numbers, or if the rule depends on
     /// what is in the reports or on who has sent them.
@@ -69,9 +72,11 @@ pub(crate) trait AnyScenario: Send + Sync {
     /// Without `UNDETERMINED`.
     fn verdicts(&self) -> Vec<KnownVerdict>;
     fn canonical<'i>(&self, id: &'i str) -> Cow<'i, str>;
-    /// The id that a new object gets: the canonical spelling of `id`, without the query of a URL.
+    /// The id that a new object gets: the canonical spelling of `id`, without the secrets of a URL.
     fn new_id<'i>(&self, id: &'i str) -> Cow<'i, str>;
     fn check_object(&self, id: &str) -> Result<(), String>;
+    /// `--trusted-proxy`
+    fn trusted_networks(&self) -> &[IpNet];
     fn is_trouble(&self, vote: u8) -> bool;
 
     /// See [`ReportEncoder::encode`].
@@ -127,6 +132,15 @@ impl dyn AnyScenario + '_ {
         self.verdicts().into_iter().find(|one| one.name == name)
     }
 
+    /// The part of `check_object` that keeps the trusted networks from being banned.
+    pub(crate) fn check_not_trusted(&self, id: &str) -> Result<(), String> {
+        let bans = || self.verdicts().iter().any(|verdict| verdict.is_routine);
+        match overlapping_network(self.trusted_networks(), id).filter(|_| bans()) {
+            Some(trusted) => Err(format!("{id} is protected: --trusted-proxy has {trusted}")),
+            None => Ok(()),
+        }
+    }
+
     /// With `UNDETERMINED` at the end.
     pub(crate) fn verdict_names(&self) -> Vec<&'static str> {
         let names = self.verdicts().into_iter().map(|verdict| verdict.name);
@@ -134,8 +148,20 @@ impl dyn AnyScenario + '_ {
     }
 }
 
-/// The only kind of [`AnyScenario`].
-pub(crate) struct TypedScenario<S: Scenario>(pub(crate) ReportEncoder<S>);
+/// The first of the `networks` that has an address in common with the address or network `id`.
+fn overlapping_network<'n>(networks: &'n [IpNet], id: &str) -> Option<&'n IpNet> {
+    networks.first()?;
+    let own = id
+        .parse()
+        .or_else(|_| id.parse::<IpAddr>().map(IpNet::from))
+        .ok()?;
+    networks
+        .iter()
+        .find(|network| network.contains(&own) || own.contains(*network))
+}
+
+/// The only kind of [`AnyScenario`]. The networks are those of `--trusted-proxy`.
+pub(crate) struct TypedScenario<S: Scenario>(pub(crate) ReportEncoder<S>, pub(crate) Vec<IpNet>);
 
 impl<S: Scenario> AnyScenario for TypedScenario<S> {
     fn name(&self) -> &'static str {
@@ -156,6 +182,14 @@ impl<S: Scenario> AnyScenario for TypedScenario<S> {
 
     fn report_fields(&self) -> &[&'static str] {
         self.0.scenario.report_fields()
+    }
+
+    fn link_fields(&self) -> &[&'static str] {
+        self.0.scenario.link_fields()
+    }
+
+    fn is_kept_field(&self, name: &str) -> bool {
+        voting::scenario::is_kept_field(&*self.0.scenario, name)
     }
 
     fn report_schema(&self) -> &Schema {
@@ -196,7 +230,12 @@ impl<S: Scenario> AnyScenario for TypedScenario<S> {
     }
 
     fn check_object(&self, id: &str) -> Result<(), String> {
-        self.0.scenario.check_object(id)
+        self.0.scenario.check_object(id)?;
+        (self as &dyn AnyScenario).check_not_trusted(id)
+    }
+
+    fn trusted_networks(&self) -> &[IpNet] {
+        &self.1
     }
 
     fn is_trouble(&self, vote: u8) -> bool {
@@ -322,9 +361,30 @@ pub(crate) fn site_attack() -> TypedScenario<site_attack::SiteAttackScenario> {
     let reports = registry
         .remember(2, SiteAttackScenario::report_schema())
         .unwrap();
-    TypedScenario(ReportEncoder {
-        scenario: SiteAttackScenario::new(EdgeRules::default()).into(),
-        codecs: Codecs::new(Encoder::new(states)).unwrap().into(),
-        reports: Encoder::new(reports),
-    })
+    TypedScenario(
+        ReportEncoder {
+            scenario: SiteAttackScenario::new(EdgeRules::default()).into(),
+            codecs: Codecs::new(Encoder::new(states)).unwrap().into(),
+            reports: Encoder::new(reports),
+        },
+        Vec::new(),
+    )
+}
+
+#[test]
+fn an_address_or_a_network_that_overlaps_a_trusted_one_is_found() {
+    let trusted = ["198.51.100.0/25".parse().unwrap()];
+    for (id, overlaps) in [
+        ("198.51.100.7", true),
+        ("198.51.100.0/24", true),
+        ("198.51.100.200", false),
+        ("2001:db8::/56", false),
+        ("shop", false),
+    ] {
+        assert_eq!(
+            overlapping_network(&trusted, id).is_some(),
+            overlaps,
+            "{id}"
+        );
+    }
 }

@@ -10,7 +10,7 @@ use common::{
     avro::{Encoder, Schema},
     kafka::{KafkaArgs, partitioner::partition_of},
     now_ms,
-    schema::{Command, urls::hide_queries},
+    schema::{Command, urls::without_secrets},
 };
 use parking_lot::Mutex;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
@@ -108,7 +108,7 @@ impl ReportsWriter {
         let delivery = self.write_all(&[(object_id, value)], None).await.pop();
         let delivery = delivery.unwrap_or(Err(KafkaError::Canceled));
         position(delivery.inspect_err(|error| {
-            let object_id = &*hide_queries(object_id);
+            let object_id = &*without_secrets(object_id);
             tracing::warn!(%error, object_id, "a record was not written");
         }))
     }

@@ -110,7 +110,7 @@ pub struct Config<S: Scenario> {
         help_heading = "Vote"
     )]
     pub(crate) ignored_rules: Vec<String>,
-    /// Public addresses or networks of your servers, load balancers and CDN, such as 198.51.100.0/24; in a log, their X-Forwarded-For names the client
+    /// Public addresses or networks of your servers, load balancers and CDN, such as 198.51.100.0/24; in a log, their X-Forwarded-For names the client, and they are never banned
     #[arg(
         long = "trusted-proxy",
         env = "TRUSTED_PROXY",

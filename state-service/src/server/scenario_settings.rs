@@ -171,6 +171,7 @@ pub(crate) struct TypedFactory<S: Scenario> {
     rules: Arc<RuleFlags<S>>,
     max_skew_ms: i64,
     checks_signatures: bool,
+    trusted_proxies: Vec<ipnet::IpNet>,
 }
 
 impl<S: Scenario> TypedFactory<S> {
@@ -179,6 +180,7 @@ impl<S: Scenario> TypedFactory<S> {
             scenario,
             rules: Arc::new(config.rules.clone()),
             max_skew_ms: as_ms(config.max_skew),
+            trusted_proxies: config.trusted_proxies.clone(),
             checks_signatures: config.signing_keys.is_some(),
         }
     }
@@ -209,11 +211,14 @@ impl<S: Scenario> TypedFactory<S> {
 
 impl<S: Scenario> ScenarioFactory for TypedFactory<S> {
     fn for_api(&self, schemas: &RegisteredSchemas) -> anyhow::Result<Arc<dyn AnyScenario>> {
-        Ok(Arc::new(TypedScenario(ReportEncoder {
-            scenario: Arc::clone(&self.scenario),
-            codecs: codecs(schemas)?,
-            reports: Encoder::new(Arc::clone(&schemas.reports)),
-        })))
+        Ok(Arc::new(TypedScenario(
+            ReportEncoder {
+                scenario: Arc::clone(&self.scenario),
+                codecs: codecs(schemas)?,
+                reports: Encoder::new(Arc::clone(&schemas.reports)),
+            },
+            self.trusted_proxies.clone(),
+        )))
     }
 
     fn launcher(

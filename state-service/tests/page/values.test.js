@@ -5,7 +5,7 @@ import test from "node:test";
 import "./browser.js";
 import { descriptionOf } from "../../page/description.js";
 import { timeText } from "../../page/show.js";
-import { observedMs, reportValues } from "../../page/values.js";
+import { labelled, observedMs, reportValues } from "../../page/values.js";
 
 const AT_MS = 1_799_152_994_357;
 const PAYMENTS = descriptionOf({
@@ -45,4 +45,12 @@ test("the number of values is bounded", () => {
   const many = [...Array(100).keys()];
   assert.match(text({ many }), /^many 0, .* 9 and 90 more$/);
   assert.match(text(Object.fromEntries(many.map((n) => [`f${n}`, n]))), /f39 39 and 60 more$/);
+});
+
+test("only a declared field with a web address is a link", () => {
+  const description = descriptionOf({ link_fields: ["console"] });
+  const url = "https://console.example/?id=7";
+  assert.equal(labelled("console", url, description).content.attributes.href, url);
+  assert.equal(labelled("attack", url, description).content, url);
+  assert.equal(labelled("console", "javascript:alert(1)", description).content, "javascript:alert(1)");
 });

@@ -411,12 +411,12 @@ pub struct Rejected {
 }
 
 impl Rejected {
-    /// Creates a rejection.
+    /// Creates a rejection. The `detail` may quote the record, so it loses the secrets of URLs.
     #[must_use]
     pub fn new(reason: Reason, detail: impl Into<String>) -> Self {
         Self {
             reason,
-            detail: detail.into(),
+            detail: common::schema::urls::without_secrets(&detail.into()).into_owned(),
         }
     }
 }

@@ -471,6 +471,7 @@ pub fn published(object_id: &str, verdict: &str, before: Option<&ObjectState>) -
         why: None,
         unit: None,
         kept_until_ms: None,
+        field_roles: None,
         reason: None,
         fields: None,
         incident: None,

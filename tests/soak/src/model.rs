@@ -374,6 +374,7 @@ impl Object {
             why: None,
             unit: None,
             kept_until_ms: None,
+            field_roles: None,
             reason: None,
             fields: None,
             incident: None,

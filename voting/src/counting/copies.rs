@@ -5,7 +5,7 @@
 
 use std::num::NonZeroI64;
 
-use common::schema::urls::hide_queries;
+use common::schema::urls::without_secrets;
 use streams::task::{
     Original,
     clock::MAX_GAP_MS,
@@ -128,7 +128,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
     /// Lets the watchdog name an object whose reports have come too late for their alarm.
     pub(crate) fn note_missed(&self, object_id: &str) {
         if let Some(activity) = &self.processor.activity {
-            activity.missed(&hide_queries(object_id), self.clock.now_ms);
+            activity.missed(&without_secrets(object_id), self.clock.now_ms);
         }
     }
 }

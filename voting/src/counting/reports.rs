@@ -1,6 +1,6 @@
 //! Processes the reports of agents: decodes a report, finds its place in the object, and stores it as the agent's vote.
 
-use common::schema::{Cause, CheckFields, urls::hide_queries};
+use common::schema::{Cause, CheckFields, urls::without_secrets};
 use streams::task::processor::{Context, Failure, Reason, Record, Rejected};
 
 use super::{
@@ -19,7 +19,7 @@ use crate::{
     scenario::{Scenario, VoteOf, checked_opinion, measurement},
     update::{
         Effects, ObjectUpdate, ScenarioProcessor,
-        keys::{key_without_query, other_spelling, same_key},
+        keys::{key_without_secrets, other_spelling, same_key},
     },
     votes::{MAX_VOTES_BYTES, Opinion, Pace, StoredValue, Validity},
 };
@@ -120,7 +120,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
         context: &mut Context<'_, Object<S>>,
     ) -> Result<(), Failure> {
         self.admit(report, context)?;
-        if let Some(key) = key_without_query::<S>(report.record.key) {
+        if let Some(key) = key_without_secrets(report.record.key, context) {
             context.process_under(key);
             return Ok(());
         }
@@ -411,7 +411,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             }
             self.late.add(LateReport {
                 agent_id: opinion.agent_id.to_owned(),
-                object_id: hide_queries(opinion.object_id).into_owned(),
+                object_id: without_secrets(opinion.object_id).into_owned(),
                 age_ms: now_ms.saturating_sub(opinion.observed_at_ms),
                 at_ms: now_ms,
             });
@@ -428,7 +428,7 @@ impl<S: Scenario> ScenarioProcessor<S> {
             warns_again_ms.set(now_ms.saturating_add(60_000));
             tracing::warn!(
                 agent_id = opinion.agent_id,
-                object_id = &*hide_queries(opinion.object_id),
+                object_id = &*without_secrets(opinion.object_id),
                 is_trouble,
                 was_forwarded = is_overtaken,
                 age_s = now_ms.saturating_sub(opinion.observed_at_ms) / 1_000,

@@ -7,13 +7,13 @@ use std::cmp::Reverse;
 
 use common::{
     avro::wire,
-    schema::{FieldValue, Fields, Phase, urls::hide_queries},
+    schema::{FieldRoles, FieldValue, Fields, Phase, urls::without_secrets},
 };
 
 use super::evidence::USUAL_REPORT_BYTES;
 use crate::{
     object::Object,
-    scenario::{Scenario, VoteOf},
+    scenario::{Scenario, VoteOf, is_kept_field},
     update::{Codecs, ObjectUpdate},
     verdict::explanation::Explanation,
     votes::{StoredVote, first_report::TroubleThreshold},
@@ -27,6 +27,8 @@ pub(crate) struct FoundFields {
     pub(crate) fields: Fields,
     /// Is a field missing that a report with an unknown schema may have?
     is_incomplete: bool,
+    /// See [`FieldRoles::outvoted`].
+    outvoted: Vec<String>,
 }
 
 /// The process has not looked up the schema of a report.
@@ -45,6 +47,7 @@ impl<S: Scenario> Codecs<S> {
         let mut explanation = object.explain(self.judge(scenario), object_id, now_ms);
         if !scenario.report_fields().is_empty() {
             let found = self.find_fields(scenario, object, scenario.report_fields());
+            explanation.field_roles = FieldRoles::new(scenario.link_fields(), found.outvoted);
             explanation.lacks_fields = found.is_incomplete;
             explanation.fields = Some(found.fields).filter(|fields| !fields.is_empty());
         }
@@ -62,9 +65,18 @@ impl<S: Scenario> Codecs<S> {
         let mut values: Vec<Option<FieldValue>> = vec![None; names.len()];
         let mut has_unknown_schema = false;
         let mut report = Vec::with_capacity(USUAL_REPORT_BYTES);
+        let mut outvoted = Vec::new();
         for vote in votes_by_relevance(scenario, object) {
             vote.copy_report_to(&mut report);
+            let before =
+                (!object.is_normal() && !is_trouble(scenario, &vote)).then(|| values.clone());
             has_unknown_schema |= self.fill_from_report(&report, names, &mut values).is_err();
+            let changes = before.iter().flatten().zip(&values).zip(names);
+            outvoted.extend(
+                changes
+                    .filter(|((old, new), _)| old != new)
+                    .map(|(_, name)| name.to_string()),
+            );
             if values.iter().all(Option::is_some) {
                 break;
             }
@@ -83,7 +95,8 @@ impl<S: Scenario> Codecs<S> {
             }
         }
         FoundFields {
-            fields,
+            fields: fields.published(|name| is_kept_field(scenario, name)),
+            outvoted,
             is_incomplete,
         }
     }
@@ -112,16 +125,23 @@ impl<S: Scenario> Codecs<S> {
 /// Fresh votes come before expired ones, then votes for trouble before others, and then the newest first. Muted and withdrawn
 /// votes are left out.
 fn votes_by_relevance<'o, S: Scenario>(scenario: &S, object: &'o Object<S>) -> Vec<StoredVote<'o>> {
-    let threshold = TroubleThreshold::new(scenario.trouble_from());
     let mut votes = Vec::from_iter(object.votes.iter());
     votes.retain(|vote| !object.is_set_aside(vote.agent_id()));
     votes.sort_by_cached_key(|vote| {
-        let value = vote.verdict.read::<VoteOf<S>>();
-        let is_trouble = value.is_some_and(|value| threshold.is_reached_by(value));
-        Reverse((vote.counted, is_trouble, vote.observed_at_ms))
+        Reverse((
+            vote.counted,
+            is_trouble(scenario, vote),
+            vote.observed_at_ms,
+        ))
     });
     votes.truncate(MAX_REPORTS);
     votes
+}
+
+fn is_trouble<S: Scenario>(scenario: &S, vote: &StoredVote<'_>) -> bool {
+    let threshold = TroubleThreshold::new(scenario.trouble_from());
+    let value = vote.verdict.read::<VoteOf<S>>();
+    value.is_some_and(|value| threshold.is_reached_by(value))
 }
 
 /// Looks up the `values` that are still missing.
@@ -189,7 +209,7 @@ impl<S: Scenario> ObjectUpdate<'_, S> {
         };
         if published.lacks_fields {
             tracing::warn!(
-                object_id = &*hide_queries(self.object_id()),
+                object_id = &*without_secrets(self.object_id()),
                 "the state may be missing fields, so routes that select by them may miss this incident: the schema \
                  registry has not returned the schema of a stored report"
             );

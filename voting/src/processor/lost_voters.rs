@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::schema::{incident::shortened, urls::hide_queries};
+use common::schema::{incident::shortened, urls::without_secrets};
 use serde::{Deserialize, Serialize};
 
 use crate::{agents::mutes::Mutes, object::Object, scenario::Scenario, votes::StoredVote};
@@ -57,7 +57,11 @@ impl LostVoters {
         let named = || loss.agent_ids.iter().map(|id| shortened(id).to_owned());
         let lost = Self {
             count: 1,
-            latest: [(loss.at_ms, shortened(&hide_queries(&object_id)).to_owned())].into(),
+            latest: [(
+                loss.at_ms,
+                shortened(&without_secrets(&object_id)).to_owned(),
+            )]
+            .into(),
             agents: named().map(|id| (id, loss.at_ms)).collect(),
             dropped: Vec::new(),
         };

@@ -70,6 +70,7 @@ fields! { |id, current, object, explanation, votes|
     kept_until_ms: explanation.kept_until_ms,
     fields: explanation.fields.as_ref(),
     reason: explanation.reason,
+    field_roles: explanation.field_roles.as_ref(),
 }
 
 /// The state of the object in a stored row at the time `now_ms`; `None` before the first decision. A published state has the

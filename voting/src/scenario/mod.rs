@@ -318,6 +318,17 @@ pub trait Scenario: Sized + Send + Sync + 'static {
         Fields::new()
     }
 
+    /// The names of the fields whose text must stay as it was sent, such as an attacker's URL. All other texts lose the logins and
+    /// queries of their URLs. A name stands both for a field of the report and for one of [`Self::fields`].
+    fn verbatim_fields(&self) -> &[&'static str] {
+        &[]
+    }
+
+    /// Like [`Self::verbatim_fields`], but the page and emails show these as links, for example to a sensor's console.
+    fn link_fields(&self) -> &[&'static str] {
+        &[]
+    }
+
     /// Return a vote if the agents share an object's traffic, so that each sees only some of its events. Their events then count
     /// together, and each agent that takes part gives this vote. By default, each agent must reach the threshold alone.
     fn vote_of_combined_events(&self) -> Option<VoteOf<Self>> {
@@ -450,4 +461,9 @@ pub(crate) fn measurement<'r, S: Scenario>(
     let measured = scenario.measurement(report);
     let name = || scenario.finding(report).filter(|name| !name.is_empty());
     Measurement::new(measured.kind.or_else(name), measured.rate)
+}
+
+/// Does this field of a report or a state stay as it was sent?
+pub fn is_kept_field(scenario: &impl Scenario, name: &str) -> bool {
+    scenario.verbatim_fields().contains(&name) || scenario.link_fields().contains(&name)
 }

@@ -1,16 +1,19 @@
-//! Finds the key under which an object is stored: the scenario's canonical spelling of its id, in which the query of a URL is
-//! [hidden](hide_queries).
+//! Finds the key under which an object is stored: the scenario's canonical spelling of its id, [without the secrets](without_secrets) of a
+//! URL.
 
 use std::borrow::Cow;
 
-use common::schema::urls::{has_query, hide_queries};
+use common::schema::{
+    Capability,
+    urls::{has_secrets, may_have_secrets, without_secrets},
+};
 use streams::task::processor::{Context, Failure, Reason, Rejected};
 
 use crate::{object::Object, scenario::Scenario};
 
 /// The key of a new object with this id.
 pub fn key_of<S: Scenario>(object_id: &str) -> Cow<'_, str> {
-    match hide_queries(object_id) {
+    match without_secrets(object_id) {
         Cow::Borrowed(id) => S::canonical(id),
         Cow::Owned(id) => S::canonical(&id).into_owned().into(),
     }
@@ -33,19 +36,23 @@ fn is_canonical_key<S: Scenario>(key: &[u8], object_id: &str) -> Result<(), Reje
     }
     let key = String::from_utf8_lossy(key);
     let why = format!("the key is {key:?}, the object id in the value is {object_id:?}");
-    Err(Rejected::new(Reason::KeyMismatch, hide_queries(&why)))
+    Err(Rejected::new(Reason::KeyMismatch, why))
 }
 
-/// Returns the key for a record whose own `key` shows the query of a URL.
+/// Returns the key for a record whose own `key` shows the login or the query of a URL.
 #[inline(always)]
-pub(crate) fn key_without_query<S: Scenario>(key: &[u8]) -> Option<Vec<u8>> {
-    if !key.contains(&b'?') {
+pub(crate) fn key_without_secrets<S: Scenario>(
+    key: &[u8],
+    context: &Context<'_, Object<S>>,
+) -> Option<Vec<u8>> {
+    // The previous release would take the new key of a URL with a login for a wrong one.
+    if !may_have_secrets(key) || key.contains(&b'@') && !context.all_have(Capability::NewSections) {
         return None;
     }
-    let id = str::from_utf8(key).ok().filter(|id| has_query(id))?;
+    let id = str::from_utf8(key).ok().filter(|id| has_secrets(id))?;
     let hidden = key_of::<S>(id);
     // Otherwise, the record would be forwarded forever.
-    (!has_query(&hidden)).then(|| hidden.into_owned().into_bytes())
+    (!has_secrets(&hidden)).then(|| hidden.into_owned().into_bytes())
 }
 
 /// Checks the key of a command. Returns `true` if the command will be processed under another key. A command that
@@ -60,7 +67,7 @@ pub(crate) fn is_for_another_key<S: Scenario>(
     if context.objects.entry(key)?.get().is_some() {
         return Ok(false);
     }
-    let hidden = key_without_query::<S>(key).filter(|_| !expects_version);
+    let hidden = key_without_secrets(key, context).filter(|_| !expects_version);
     let other = hidden.or_else(|| other_spelling::<S>(key, object_id));
     let is_other = other.is_some();
     if let Some(other) = other {

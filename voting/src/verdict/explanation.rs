@@ -1,9 +1,11 @@
 //! The parts of a state that are not stored, because they depend on the rules and the time: the reason for its verdict, and the
 //! same in words.
 
+use std::borrow::Cow;
+
 use common::{
     process::panics,
-    schema::{Fields, Verdict as _, VerdictReason},
+    schema::{FieldRoles, Fields, Verdict as _, VerdictReason, urls::without_secrets},
 };
 use itertools::Itertools as _;
 
@@ -12,7 +14,7 @@ use crate::{
         CurrentState, MAX_WHY_BYTES, Object, parts::GracePeriod, verdict_at, verdict_index,
         verdict_name,
     },
-    scenario::{Scenario, judge::Judge},
+    scenario::{Scenario, is_kept_field, judge::Judge},
     votes::StoredVote,
 };
 
@@ -22,6 +24,7 @@ pub(crate) struct Explanation {
     pub(crate) why: Option<String>,
     pub(crate) kept_until_ms: Option<i64>,
     pub(crate) fields: Option<Fields>,
+    pub(crate) field_roles: Option<FieldRoles>,
     /// May `fields` be incomplete, because the schema of a stored report is unknown?
     pub(crate) lacks_fields: bool,
 }
@@ -51,6 +54,7 @@ impl<S: Scenario> Object<S> {
                 .and_then(|current| self.describe(reason, current, scenario, now_ms)),
             kept_until_ms: kept.and_then(GracePeriod::last_end_ms),
             fields: self.own_fields(scenario, object_id, now_ms),
+            field_roles: FieldRoles::new(scenario.link_fields(), Vec::new()),
             lacks_fields: false,
         }
     }
@@ -64,7 +68,8 @@ impl<S: Scenario> Object<S> {
         now_ms: i64,
     ) -> Option<Fields> {
         let fields = panics::catch(|| scenario.fields(object_id, &self.case(scenario, now_ms)));
-        fields.ok().filter(|fields| !fields.is_empty())
+        let fields = fields.ok().filter(|fields| !fields.is_empty())?;
+        Some(fields.published(|name| is_kept_field(&*scenario, name)))
     }
 
     /// The chain's reason. Whether all normal votes are ends of alerts changes no verdict, so it is not found out for each report.
@@ -153,17 +158,28 @@ impl<S: Scenario> Object<S> {
     fn why(&self, current: &CurrentState, scenario: Judge<'_, S>, now_ms: i64) -> Option<String> {
         let verdict = current.verdict.and_then(verdict_at::<S::Verdict>);
         let why = panics::catch(|| scenario.why(&self.case(scenario, now_ms), verdict));
-        let mut why = why.unwrap_or_default();
+        let mut why = why.unwrap_or_default().map(cleaned);
         if let Some(why) = &mut why {
             why.truncate(why.floor_char_boundary(MAX_WHY_BYTES));
         }
-        let events = self.checks.as_ref().and_then(|_| self.describe_events());
+        let events = self
+            .checks
+            .as_ref()
+            .and_then(|_| self.describe_events().map(cleaned));
         let silent = verdict
             .is_none()
             .then(|| name_agents("no longer reporting", self.silent_witnesses()));
         let why = joined(joined(why, events), silent.flatten());
         let why = joined(why, self.describe_left_out());
         joined(why, self.exclusions.as_ref().and_then(|all| all.describe()))
+    }
+}
+
+/// The text may quote reports.
+fn cleaned(text: String) -> String {
+    match without_secrets(&text) {
+        Cow::Owned(clean) => clean,
+        Cow::Borrowed(_) => text,
     }
 }
 

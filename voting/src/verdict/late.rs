@@ -3,7 +3,7 @@
 
 use std::{cmp::Reverse, ops::Range};
 
-use common::schema::{Severity, Verdict as _};
+use common::schema::{Severity, Verdict as _, urls::without_secrets};
 use itertools::Itertools as _;
 
 use crate::{
@@ -190,6 +190,7 @@ impl Moment<'_> {
         LateAlarm {
             why: match why {
                 Some(why) => {
+                    let why = without_secrets(&why);
                     let why = &why[..why.floor_char_boundary(MAX_WHY_BYTES)];
                     format!("{why}, reported late")
                 }

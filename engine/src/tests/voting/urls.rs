@@ -1,6 +1,6 @@
 //! The query of a URL is neither a part of a key, nor of anything that is published.
 
-use common::schema::{DeleteObject, IfVersion, urls::hide_queries};
+use common::schema::{DeleteObject, IfVersion, urls::without_secrets};
 use streams::{
     store::{OBJECT, row_key},
     task::processor::Value as _,
@@ -30,7 +30,10 @@ fn upgraded() -> TestDriver<Sites> {
     let mut writer = driver(majority::Rules::default());
     vote(&mut writer, URL, "a");
     let mut row = Vec::new();
-    writer.value(&hide_queries(URL)).unwrap().encode(&mut row);
+    writer
+        .value(&without_secrets(URL))
+        .unwrap()
+        .encode(&mut row);
     let mut driver = driver(majority::Rules::default());
     driver.restore(&[(row_key(OBJECT, URL.as_bytes()), row)].into());
     driver
@@ -74,7 +77,7 @@ fn the_secrets_in_an_error_text_are_not_published() {
 fn new_reports_pass_a_stored_url_with_a_query() {
     let mut driver = upgraded();
     vote(&mut driver, URL, "b");
-    assert_eq!(published_ids(&mut driver), [hide_queries(URL)]);
+    assert_eq!(published_ids(&mut driver), [without_secrets(URL)]);
     assert_eq!(driver.stored(URL).unwrap().slots.len(), 1);
 }
 
@@ -93,7 +96,10 @@ fn only_a_deletion_without_a_version_follows_a_url_to_its_new_id() {
     driver.command(&deletion);
     driver.command(&deletion);
     let left = driver.state(URL).unwrap();
-    assert_eq!((&*left.object_id, left.version), (&*hide_queries(URL), 1));
+    assert_eq!(
+        (&*left.object_id, left.version),
+        (&*without_secrets(URL), 1)
+    );
     driver.delete(URL);
     assert_eq!(driver.state(URL), None);
 }

@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use common::schema::urls::without_secrets;
 use minijinja::{Value, value::ValueKind};
 use serde::Serialize;
 
@@ -190,9 +191,10 @@ pub(super) fn entry(all: &Value, key: &Value) -> Value {
         .unwrap_or(Value::UNDEFINED)
 }
 
-/// The beginning of a value, as JSON.
+/// The beginning of a value, as JSON, without the secrets of its URLs.
 pub(crate) fn shown(value: &(impl Serialize + ?Sized)) -> String {
     let json = serde_json::to_string(value).unwrap_or_default();
+    let json = without_secrets(&json).into_owned();
     match json.floor_char_boundary(MAX_SHOWN_BYTES) {
         end if end < json.len() => format!("{}…", &json[..end]),
         _ => json,

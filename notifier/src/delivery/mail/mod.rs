@@ -1,7 +1,7 @@
 //! Writes mails. The same notice and recipient always give the same bytes.
 //!
 //! All texts of a state come from outside. Each is cut to one line, without control characters, and escaped in HTML, so
-//! that it cannot add headers or fake lines of the mail.
+//! that it cannot add headers or fake lines of the mail. Its URLs are [defused](agent_text).
 
 use std::time::{Duration, SystemTime};
 
@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{config::Config, policy::notice::Notice};
 
+mod agent_text;
 mod wording;
 
 /// Namespace of the UUIDs in Message-IDs.
@@ -59,8 +60,22 @@ impl MailWriter {
 
     /// Writes the mail about `notice` for `to`.
     pub(crate) fn write(&self, notice: &Notice, to: &Mailbox) -> Result<Mail> {
-        let view = TemplateData::of(&self.config, notice);
-        let mut wording = self.templates.write(&view)?;
+        let view = TemplateData::of(&self.config, &agent_text::defused(notice));
+        self.write_view(notice, to, &view)
+    }
+
+    /// Like [`Self::write`], for a server that has refused the content of that mail.
+    pub(crate) fn write_without_agent_text(&self, notice: &Notice, to: &Mailbox) -> Result<Mail> {
+        let view = TemplateData::of(&self.config, &agent_text::left_out(notice));
+        self.write_view(
+            notice,
+            to,
+            &view.after_refusal(|text| agent_text::defuse_urls(text, "")),
+        )
+    }
+
+    fn write_view(&self, notice: &Notice, to: &Mailbox, view: &TemplateData) -> Result<Mail> {
+        let mut wording = self.templates.write(view)?;
         let first_ms = *notice.threads.first().unwrap_or(&notice.at_ms);
         // Gmail and Outlook begin a new conversation for each subject.
         if notice.same_subject == Some(true) {

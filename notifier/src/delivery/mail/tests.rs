@@ -1,6 +1,8 @@
 use std::path::Path;
 
-use common::schema::{Basis, Cause, Evidence, ObjectState, Override, Taken, Vote};
+use common::schema::{
+    Basis, Cause, Evidence, FieldRoles, Fields, ObjectState, Override, Taken, Vote,
+};
 use expect_test::expect_file;
 
 use super::*;
@@ -51,6 +53,7 @@ pub(crate) fn state() -> ObjectState {
         kept_until_ms: None,
         reason: None,
         fields: None,
+        field_roles: None,
         incident: None,
     }
 }
@@ -684,5 +687,68 @@ fn a_mail_about_findings_begins_with_the_worst_and_speaks_of_no_votes() {
     }
     for unwanted in ["vote", "WEIGHT", "say so", "PUT"] {
         assert!(!text.contains(unwanted), "{unwanted}: {text}");
+    }
+}
+
+/// A finding that quotes the URL of malware, about an object with a hidden query.
+pub(crate) fn with_malware() -> ObjectState {
+    let fields = Fields::new()
+        .with("monitor", "Checkout")
+        .with("detail", "200 OK")
+        .with("source", "https://bad.example/b")
+        .with("console", "https://console.example/?id=7&tab=\"x\"")
+        .with("script", "javascript:alert(1)");
+    ObjectState {
+        object_id: "https://shop.example.com/?~043a28139605".to_owned(),
+        evidence: Some(Evidence::new(
+            Some("Download from http://bad.example/a".to_owned()),
+            None,
+        )),
+        why: Some("seen: http://bad.example/a".to_owned()),
+        fields: Some(fields),
+        field_roles: FieldRoles::new(&["console", "script"], vec!["detail".to_owned()]),
+        ..state()
+    }
+}
+
+#[test]
+fn a_mail_describes_the_problem_and_links_only_to_what_is_declared() {
+    let mail = writer()
+        .write(&notice(vec![with_malware()]), &to())
+        .unwrap();
+    assert_eq!(
+        mail.subject,
+        "UNDER ATTACK https://shop.example.com/?~043a28139605 (Checkout), Download from hxxp://bad[.]example/a"
+    );
+    let text = decoded(mail);
+    assert!(
+        text.contains("https://console.example/?id=7") && text.contains("hxxps://bad[.]example/b")
+    );
+    assert!(text.contains("id=7&amp;tab=&quot;x&quot;\">"), "{text}");
+    for word in ["bad.example", "200 OK", "href=\"javascript"] {
+        assert!(!text.contains(word), "{word}: {text}");
+    }
+}
+
+/// Both parts of a mail, without the escapes of their encoding.
+fn decoded(mail: Mail) -> String {
+    let text = String::from_utf8(mail.bytes).unwrap();
+    text.replace("=\r\n", "").replace("=3D", "=")
+}
+
+#[test]
+fn a_mail_after_a_refusal_has_no_text_of_agents() {
+    for states in [vec![with_malware()], vec![with_malware(), state()]] {
+        let mail = writer()
+            .write_without_agent_text(&notice(states), &to())
+            .unwrap();
+        let all = decoded(mail);
+        assert!(
+            all.contains("shop[.]example[.]com") && all.contains("is left out"),
+            "{all}"
+        );
+        for word in ["bad[", "bad.", "shop.example", "console", "http-flood"] {
+            assert!(!all.contains(word), "{word}: {all}");
+        }
     }
 }

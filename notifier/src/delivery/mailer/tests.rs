@@ -1,6 +1,12 @@
 use super::*;
 use crate::delivery::smtp::{reply::SmtpPhase::Connect, tests::TestServer};
 
+impl Mailer {
+    pub(crate) async fn attempt(&self, to: &Mailbox, bytes: &[u8]) -> SendResult {
+        self.judge(to, self.offer(to, bytes).await)
+    }
+}
+
 #[test]
 fn refused_logins_are_tried_every_three_minutes() {
     let mut logins = LoginThrottle::default();
@@ -45,4 +51,25 @@ async fn mails_that_wait_share_a_connection_and_each_ends_with_quit() {
     send("c@example.com").await;
     let expected = "EHLO MAIL RCPT DATA . MAIL RCPT DATA . QUIT EHLO MAIL RCPT QUIT";
     assert_eq!(server.commands(), expected);
+}
+
+#[tokio::test]
+async fn a_mail_whose_content_is_refused_is_sent_again_without_the_text_of_agents() {
+    use crate::delivery::mail::tests::{config, notice, with_malware};
+    let cases: [(&'static [_], &[bool]); 3] = [
+        (&[(".", "554 5.7.1 spam")], &[true, false]),
+        (&[(".", "451 4.3.0 try again")], &[true]),
+        (&[(".", "550 5.1.1 no such user")], &[true]),
+    ];
+    for (replies, expected) in cases {
+        let server = TestServer::start(replies).await;
+        let mut config = config();
+        config.smtp.smtp_url = server.url.parse().unwrap();
+        let mut state = with_malware();
+        state.object_id = "a".to_owned();
+        let (to, notice) = ("a@example.com".parse().unwrap(), notice(vec![state]));
+        Mailer::new(&config).unwrap().send(&to, &notice).await;
+        let quotes = Vec::from_iter(server.subjects().iter().map(|one| one.contains("Download")));
+        assert_eq!(quotes, expected, "{replies:?}");
+    }
 }

@@ -123,6 +123,14 @@ const FOR_TLS: [(&[&str], &str); 5] = [
 ];
 
 impl SmtpOutcome {
+    /// Has the server refused a mail after its content, without naming another cause?
+    pub(crate) fn may_be_about_content(&self) -> bool {
+        let is_refusal = self.answer.code >= 500 && !self.answer.is_general;
+        self.step == SmtpStep::Content
+            && is_refusal
+            && RefusalCause::of(self.step, &self.answer).is_none()
+    }
+
     /// The lines that `notifier test` prints below a failure.
     pub(crate) fn diagnosis(&self, args: &SmtpArgs) -> String {
         let steps = SmtpStep::all(args).into_iter();

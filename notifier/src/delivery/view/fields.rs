@@ -2,14 +2,19 @@
 
 use std::sync::Arc;
 
-use common::schema::{FieldValue, Fields, text_list};
+use common::schema::{FieldValue, Fields, ObjectState, text_list, urls::has_hidden_query};
 use minijinja::{
     Value,
     value::{Enumerator, Object},
 };
 use parking_lot::Mutex;
 
-use super::one_line;
+use super::{cut_line, one_line};
+
+/// Only a link or a verbatim field can be this long.
+const MAX_FIELD_CHARS: usize = 1_000;
+/// The field in which the bundled mappings put the name that a monitor has for its check.
+const MONITOR: &str = "monitor";
 
 /// A map from names to values that also answers other names. Not every state has every field, and a missing one must not cost a
 /// message.
@@ -25,14 +30,36 @@ impl FieldsData {
     }
 }
 
+/// The names of the fields that the scenario declares as links, and that have a web address.
+pub(super) fn links(state: &ObjectState) -> Vec<String> {
+    let declared = state.field_roles.iter().flat_map(|roles| &roles.links);
+    let has_url = |name: &&String| {
+        state
+            .fields
+            .as_ref()
+            .is_some_and(|all| all.url(name).is_some())
+    };
+    declared.filter(has_url).cloned().collect()
+}
+
+/// Adds the monitor's name to the `name` of an object whose query is hidden, because the hash says nothing to people.
+pub(super) fn with_monitor(name: String, state: &ObjectState) -> String {
+    let monitor = state.fields.as_ref().and_then(|all| all.get(MONITOR));
+    match monitor.filter(|_| has_hidden_query(&state.object_id)) {
+        Some(monitor) => format!("{name} ({})", one_line(&monitor.to_string())),
+        None => name,
+    }
+}
+
 fn template_value(value: &FieldValue) -> Value {
     match value {
         FieldValue::Integer(number) => Value::from(*number),
         FieldValue::Number(number) => Value::from(*number),
         FieldValue::Boolean(value) => Value::from(*value),
-        text => Value::from(one_line(
-            &Vec::from_iter(text_list::values_of(&text.to_string())).join(", "),
-        )),
+        text => {
+            let list = Vec::from_iter(text_list::values_of(&text.to_string())).join(", ");
+            Value::from(cut_line(&list, MAX_FIELD_CHARS))
+        }
     }
 }
 

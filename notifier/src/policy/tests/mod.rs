@@ -62,6 +62,7 @@ fn state(object_id: &str, before: Option<&str>, verdict: &str, now_ms: i64) -> O
         why: None,
         unit: None,
         kept_until_ms: None,
+        field_roles: None,
         reason: None,
         fields: None,
         incident: None,

@@ -109,6 +109,10 @@ enum WithoutVotes {
 enum Type {
     Number,
     Text,
+    /// A text that keeps the logins and queries of its URLs.
+    Verbatim,
+    /// The same, and shown as a link.
+    Link,
     Boolean,
 }
 
@@ -144,6 +148,8 @@ pub struct File {
     pub(crate) held: Vec<Level>,
     /// The fields that a state has, in the order of the file.
     pub(crate) state_fields: Vec<&'static str>,
+    pub(crate) verbatim_fields: Vec<&'static str>,
+    pub(crate) link_fields: Vec<&'static str>,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -187,6 +193,8 @@ impl File {
                 let held = written.held(&mut mistakes);
                 if mistakes.0.is_empty() {
                     let state_fields = written.state_fields(findings.as_ref());
+                    let [verbatim_fields, link_fields] =
+                        [Type::Verbatim, Type::Link].map(|kind| written.fields_of(kind));
                     let warnings = written.warnings(findings.as_ref());
                     let shape = written.shape(thresholds.as_ref(), addresses.as_ref());
                     return Ok(Self {
@@ -202,6 +210,8 @@ impl File {
                         forget_after,
                         held,
                         state_fields,
+                        verbatim_fields,
+                        link_fields,
                         warnings,
                     });
                 }
@@ -289,6 +299,11 @@ impl Written {
     fn state_fields(&self, findings: Option<&FindingRules>) -> Vec<&'static str> {
         let names = self.plain_fields(findings).into_iter().take(Fields::MAX);
         names.map(for_ever).collect()
+    }
+
+    fn fields_of(&self, wanted: Type) -> Vec<&'static str> {
+        let fields = self.fields.iter().filter(|(_, kind)| **kind == wanted);
+        fields.map(|(name, _)| for_ever(name)).collect()
     }
 
     fn held(&self, mistakes: &mut Mistakes) -> Vec<Level> {
@@ -625,7 +640,7 @@ impl Written {
             Type::Number if thresholds.is_some() => Role::Value,
             Type::Number => Role::Measurement,
             Type::Text if self.kind.as_ref() == Some(name) => Role::Kind,
-            Type::Text => Role::Text,
+            Type::Text | Type::Verbatim | Type::Link => Role::Text,
             Type::Boolean => Role::Boolean,
         };
         let standard = STANDARD_FIELDS.into_iter();

@@ -112,3 +112,32 @@ fn a_state_has_the_first_fields_of_the_file() {
         assert!(described.contains(part), "{described}");
     }
 }
+
+#[test]
+fn only_verbatim_fields_and_links_keep_their_urls() {
+    let url = format!("https://ann:pw@console.example/{}?id=7", "a".repeat(200));
+    let declared = r#"fields = { attack = "verbatim", console = "link", "#;
+    let mut host = Host::new(&RULES.replace("fields = { ", declared));
+    host.say(
+        "a",
+        "SUSPECT",
+        json!({"attack": url, "console": url, "team": url}),
+    );
+    let cleaned = &url.replace("ann:pw@", "")[..200];
+    assert_eq!(
+        fields(host.state()),
+        json!({"attack": url, "console": url, "team": cleaned})
+    );
+    assert_eq!(host.state().field_roles.unwrap().links, ["console"]);
+}
+
+#[test]
+fn a_state_says_which_fields_do_not_describe_its_problem() {
+    let mut host = Host::new(RULES);
+    host.say("a", "CLEAN", json!({"team": "shop", "port": 80}));
+    assert_eq!(host.state().field_roles, None);
+    for agent_id in ["b", "c"] {
+        host.say(agent_id, "COMPROMISED", json!({"port": 443}));
+    }
+    assert_eq!(host.state().field_roles.unwrap().outvoted, ["team"]);
+}

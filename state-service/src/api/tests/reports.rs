@@ -108,6 +108,47 @@ async fn a_report_whose_client_gives_up_before_kafka_answers_is_told_as_lost() {
     until_a_loss_is_told(&app).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_report_that_is_stored_after_its_client_has_given_up_is_no_loss() {
+    let app = TestApp::start(&[]).await;
+    let stall = std::time::Duration::from_secs(2);
+    app.vote("first", "CLEAR").await;
+    app.brokers.broker_round_trip_time(1, stall).unwrap();
+    let request = app.request(OTHER, "POST /v1/reports");
+    let impatient = request.json(&report(&json!({}))).timeout(stall * 3 / 4);
+    assert!(impatient.send().await.unwrap_err().is_timeout());
+    app.brokers
+        .broker_round_trip_time(1, std::time::Duration::ZERO)
+        .unwrap();
+    app.vote("last", "CLEAR").await;
+    let problems = app.get("/v1/agents").await["alerting"].to_string();
+    assert!(!problems.contains("reports_lost"), "{problems}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_that_names_only_proxies_is_a_problem_with_its_remedy() {
+    let app = TestApp::start(&[]).await;
+    let now = jiff::Timestamp::now().strftime("%d/%b/%Y:%H:%M:%S +0000");
+    let line =
+        |page| format!("10.0.0.5 - - [{now}] \"GET /{page} HTTP/1.1\" 200 512 \"-\" \"-\"\n");
+    let hook = app.request(
+        OTHER,
+        "POST /v1/hooks/access-log?object=shop.example&agent=edge",
+    );
+    let sent = hook
+        .body(String::from_iter((0..200).map(line)))
+        .send()
+        .await;
+    assert_eq!(sent.unwrap().status(), 202);
+    let problems = app.get("/v1/agents").await["alerting"]["problems"].take();
+    let mut all = problems.as_array().unwrap().iter();
+    let problem = all.find(|one| one["agent_id"] == "edge").unwrap();
+    assert!(
+        problem["detail"].as_str().unwrap().contains("log_format"),
+        "{problem}"
+    );
+}
+
 async fn until_a_loss_is_told(app: &TestApp) {
     let has_loss = |list: &Value| {
         let mut problems = list["alerting"]["problems"].as_array().unwrap().iter();
@@ -234,6 +275,9 @@ async fn the_queries_in_a_report_are_hidden() {
     let answer = app
         .call("POST /v1/objects/shop.example/reports", report(&fields))
         .await;
-    let hidden = common::schema::urls::hide_queries(url);
-    assert!(answer.body.to_string().contains(&*hidden), "{answer:?}");
+    let said = answer.body.to_string();
+    assert!(
+        said.contains("shop.example/up?~") && !said.contains("k7"),
+        "{said}"
+    );
 }

@@ -101,6 +101,11 @@ pub(in crate::health) enum Condition<'a> {
         field: &'a str,
         lasted_ms: i64,
     },
+    /// The agent's log names only proxies.
+    ClientsHidden {
+        agent_id: &'a str,
+        why: &'a str,
+    },
     StaleTable {
         instance: &'a str,
         file: &'a str,
@@ -311,6 +316,12 @@ impl Condition<'_> {
                     agent.id
                 ),
             },
+            Self::ClientsHidden { why, .. } => Row {
+                reason: ProblemReason::ReportsLost,
+                level: Level::Warning,
+                shown: Shown::WhileItLasts,
+                detail: (*why).to_owned(),
+            },
             Self::StaleTable { instance, file, why } => Row {
                 reason: ProblemReason::StaleTable,
                 level: Level::Warning,
@@ -383,7 +394,9 @@ impl Condition<'_> {
     /// The agent that the problem is about. The notifier sends a warning of its own for each agent.
     fn agent_id(&self) -> Option<&str> {
         match self {
-            Self::StaleVotes { agent_id, .. } => Some(agent_id),
+            Self::StaleVotes { agent_id, .. } | Self::ClientsHidden { agent_id, .. } => {
+                Some(agent_id)
+            }
             // A topic is its records' agent, unless a mapping names others.
             Self::SourceDeadLetters { topic, .. } | Self::SourceStalled { topic, .. } => {
                 Some(topic)

@@ -125,9 +125,7 @@ impl ForScenario {
 
     fn warn(&self, warning: &MonitorWarning) {
         log_warning(warning);
-        let text = warning.to_string();
-        self.senders
-            .warned(&Sender::default(), &warning.agent, &text, now_ms());
+        self.senders.warned(&Sender::default(), warning, now_ms());
     }
 
     /// Of the record's headers, only the signature is kept.

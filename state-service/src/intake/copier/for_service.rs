@@ -3,9 +3,15 @@
 
 use std::sync::Arc;
 
-use common::kafka::{native::header_bytes, partitioner::partition_of, tick};
+use common::{
+    kafka::{native::header_bytes, partitioner::partition_of, tick},
+    schema::urls::without_logins,
+};
 use engine::service::{Reason, Rejected, Service};
-use mappings::{EventTiming, fields::Fields};
+use mappings::{
+    EventTiming,
+    fields::{Fields, change_texts},
+};
 use rdkafka::{
     Message as _,
     message::{BorrowedHeaders, Header, OwnedHeaders},
@@ -147,8 +153,9 @@ impl ForService {
 fn as_json(fields: Fields<'_>) -> Content {
     let object = fields.get("object_id").and_then(Value::as_str);
     let key = object.map(Vec::from);
-    let value = Value::Object(Map::from(fields)).to_string();
-    (key, Some(value.into_bytes()))
+    let mut value = Value::Object(Map::from(fields));
+    change_texts(&mut value, without_logins);
+    (key, Some(value.to_string().into_bytes()))
 }
 
 fn headers_of(original: &Original<'_>) -> OwnedHeaders {

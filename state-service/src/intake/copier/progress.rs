@@ -325,7 +325,9 @@ mod tests {
     #[test]
     fn not_even_an_empty_topic_is_copied_before_the_copier_has_started() {
         let mut progress = TopicProgress::default();
-        progress.add(&Default::default(), &offsets([0, 0]), 1..1).unwrap();
+        progress
+            .add(&Default::default(), &offsets([0, 0]), 1..1)
+            .unwrap();
         assert_eq!(progress.status(1).copied_until_ms, None);
     }
 

@@ -356,7 +356,7 @@ impl<S: Scenario> ReplayFactory<'_, S> {
     fn admission(&self, side: usize) -> anyhow::Result<Admission> {
         let (encoder, [checks_schema, window_schema]) = self.encoder(side)?;
         Ok(Admission {
-            scenario: Arc::new(TypedScenario(encoder)),
+            scenario: Arc::new(TypedScenario(encoder, Vec::new())),
             checks_schema: Arc::new(checks_schema.into()),
             window_schema: Arc::new(window_schema.into()),
             limits: self.limits,

@@ -195,6 +195,7 @@ mod tests {
             why: None,
             unit: None,
             kept_until_ms: None,
+            field_roles: None,
             reason: None,
             fields: None,
             incident: None,

@@ -121,6 +121,7 @@ fn state(id: &str) -> ObjectState {
         why: None,
         unit: None,
         kept_until_ms: None,
+        field_roles: None,
         reason: None,
         fields: None,
         incident: None,

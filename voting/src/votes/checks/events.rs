@@ -6,6 +6,7 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
+use common::schema::urls::cut_outside_logins;
 use itertools::Itertools as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -84,7 +85,7 @@ impl Events {
     /// The events of a check that has only this one.
     pub(crate) fn one(needed: u8, mut event: Event, window: Option<Window>) -> Self {
         if let Some(kind) = &mut event.kind {
-            kind.truncate(kind.floor_char_boundary(MAX_KIND_BYTES));
+            kind.truncate(cut_outside_logins(kind, MAX_KIND_BYTES).len());
         }
         Self {
             needed,

@@ -6,7 +6,7 @@
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
-use common::schema::{Incident, Phase};
+use common::schema::{Incident, Phase, urls::cut_outside_logins};
 use serde::{Deserialize, Serialize};
 
 use super::{Lifetimes, Pace, StoredValue, Validity, pace::Status, row_part::ReadError};
@@ -430,10 +430,7 @@ impl AgentChecks {
 
 /// The id of the check for the finding with this name.
 pub(crate) fn finding_id(name: &str) -> String {
-    format!(
-        "{FINDING}{}",
-        &name[..name.floor_char_boundary(MAX_FINDING_BYTES)]
-    )
+    format!("{FINDING}{}", cut_outside_logins(name, MAX_FINDING_BYTES))
 }
 
 fn is_open_trouble(check: &Check, lifetimes: &Lifetimes, now_ms: i64) -> bool {

@@ -10,6 +10,7 @@ mod panics;
 mod python;
 mod sample_recording;
 mod scenarios;
+mod secrets;
 mod signatures;
 mod signed_commands;
 mod simulated_agents;

@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
-use common::schema::{ObjectState, SiteAttackVerdict::UnderAttack, urls::hide_queries};
+use common::schema::{ObjectState, SiteAttackVerdict::UnderAttack, urls::without_secrets};
 use e2e::{Api, Application, Service, TIMEOUT, run_test, until};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -89,7 +89,7 @@ async fn reports_about_a_url_meet_in_one_object_that_hides_its_query() -> Result
             .await?;
         let state = has_verdict(&api, url, "UNDER_ATTACK").await?;
         ensure!(
-            state.object_id == hide_queries(url).to_lowercase(),
+            state.object_id == without_secrets(url).to_lowercase(),
             "{state:?}"
         );
         let outputs = outputs(app, &service, url).await?;

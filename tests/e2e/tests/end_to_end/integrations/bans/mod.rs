@@ -494,7 +494,7 @@ async fn a_new_protected_network_leaves_the_list_and_a_route_gets_the_bans() -> 
         let old = tag(&url).await?;
 
         service.terminate().await?;
-        let service = start(
+        let mut service = start(
             app,
             "a",
             &ADDRESS_BAN.replace("never = [", &format!("never = ['{OFFICE}',")),
@@ -513,6 +513,23 @@ async fn a_new_protected_network_leaves_the_list_and_a_route_gets_the_bans() -> 
         ensure!(
             bans.contains("not in the list: 198.51.100.0/24 is protected"),
             "{bans}"
+        );
+
+        service.terminate().await?;
+        let service = start(app, "a", ADDRESS_BAN, &[("trusted-proxy", "192.0.2.0/28")])?;
+        service.ready().await?;
+        let url = service.url().await?;
+        ensure!(list(&url).await? == Some(BTreeSet::from(["198.51.100.0/24".to_owned()])));
+        ensure!(tag(&url).await? != old);
+        let (url, ban) = (
+            format!("{url}/v1/objects/192.0.2.2/reports"),
+            json!({"verdict": "BANNED"}),
+        );
+        ensure!(
+            ask(Method::POST, &url, EDGES[0], Some(&ban))
+                .await?
+                .status()
+                == 422
         );
         Ok(())
     })
