@@ -53,12 +53,10 @@ pub fn has_hidden_query(text: &str) -> bool {
 #[must_use]
 pub fn cut_outside_logins(text: &str, max_bytes: usize) -> &str {
     let start = &text[..text.floor_char_boundary(max_bytes)];
-    let authority = start
-        .rfind("://")
-        .map(|at| at + 3)
-        .filter(|_| start.len() < text.len());
-    let cuts_login = |at: &usize| login_bytes(&text[*at..]) > start.len() - at;
-    &start[..authority.filter(cuts_login).unwrap_or(start.len())]
+    if start.len() == text.len() || without_logins(text).starts_with(&*without_logins(start)) {
+        return start;
+    }
+    start.trim_end_matches(|character| !ends_url(character))
 }
 
 #[cold]
@@ -75,22 +73,52 @@ pub fn without_logins(text: &str) -> Cow<'_, str> {
     if !text.contains('@') {
         return text.into();
     }
-    let mut parts = text.split("://");
-    let mut clean = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        clean.extend(["://", &part[login_bytes(part)..]]);
-    }
-    clean.into()
+    let words = text.split_inclusive(char::is_whitespace);
+    words
+        .map(|word| without_bare_login(&without_logins_after_schemes(word)))
+        .collect()
 }
 
-/// The length of `user:password@` at the start of a URL without its scheme.
-fn login_bytes(url: &str) -> usize {
-    let authority = url
-        .split(|c: char| "/?#".contains(c) || c.is_whitespace())
-        .next();
-    authority
-        .and_then(|authority| authority.rfind('@'))
-        .map_or(0, |at| at + 1)
+fn without_logins_after_schemes(word: &str) -> String {
+    // The second form is that of JSON which is quoted in a text.
+    let parts = word.split_inclusive("://");
+    let mut parts = parts.flat_map(|part| part.split_inclusive(r":\/\/"));
+    let mut clean = parts.next().unwrap_or_default().to_owned();
+    for mut url in parts {
+        while let Some(rest) = after_login(url) {
+            url = rest;
+        }
+        clean.push_str(url);
+    }
+    clean
+}
+
+/// Takes a URL without its scheme. `None` if it has no login.
+fn after_login(url: &str) -> Option<&str> {
+    let authority = url.split(['/', '?', '#']).next()?;
+    if let Some(at) = authority.rfind('@') {
+        return Some(&url[at + 1..]);
+    }
+    // What follows a colon and is no port begins a password with one of those three characters, which nobody has escaped.
+    let (_, port) = authority.rsplit(']').next()?.split_once(':')?;
+    let (login, rest) = url.split_once('@')?;
+    let is_port = port.trim_end_matches('\\').parse::<u16>().is_ok();
+    (!is_port && !login.contains(ends_url)).then_some(rest)
+}
+
+/// For `user:password@host/path`. Without a path, it could be a name, such as `user:ann@corp.example` or `nginx:1.29@sha256:…`.
+fn without_bare_login(word: &str) -> String {
+    let is_of_name = |c: char| c.is_alphanumeric() || "-._%".contains(c);
+    let login = || {
+        let (before, host) = word.split_once('/')?.0.rsplit_once('@')?;
+        let is_host = !host.is_empty()
+            && !host.ends_with(':')
+            && host.chars().all(|c| c == ':' || is_of_name(c));
+        let user = before.split_once(':')?.0;
+        is_host.then(|| user.trim_end_matches(is_of_name).len()..before.len() + 1)
+    };
+    let login = login().unwrap_or_default();
+    [&word[..login.start], &word[login.end..]].concat()
 }
 
 fn replace_queries(text: &str) -> String {
@@ -202,17 +230,57 @@ mod tests {
     }
 
     #[test]
+    fn a_login_is_removed_as_people_write_it() {
+        for (text, expected) in [
+            ("https://ann:se/cret@shop/up", "https://shop/up"),
+            ("https://ann:se#cr@et@shop/@me", "https://shop/@me"),
+            ("https://ann:?secret@shop:8443", "https://shop:8443"),
+            (r"https:\/\/ann:secret@shop\/up", r"https:\/\/shop\/up"),
+            ("ann:secret=@shop:8443/up", "shop:8443/up"),
+            (
+                "no adapter for 'ann:secret@shop/up'",
+                "no adapter for 'shop/up'",
+            ),
+        ] {
+            assert_eq!(without_secrets(text), expected);
+        }
+        for text in [
+            "https://shop:8443/@ann",
+            "https://[2001:db8::1]/@ann",
+            "https://shop/user:ann@corp.example/roles",
+            r#"{"url":"https://shop","path":"/","user":"ann@corp.example"}"#,
+            "user:ann@corp.example",
+            "nginx:1.29@sha256:0c86dd",
+            "ann@corp.example/laptop",
+            "from:ann@corp.example,https://shop/",
+        ] {
+            assert_eq!(without_secrets(text), text);
+        }
+    }
+
+    #[test]
     fn a_cut_leaves_no_part_of_a_login() {
-        let text = "at http://ann:secret@shop/a@b";
-        for bytes in 0..=text.len() {
-            let cut = cut_outside_logins(text, bytes);
-            assert!(!without_secrets(cut).contains("ann"), "{cut}");
-            assert!(cut.len() == bytes || cut == "at http://", "{cut}");
+        for text in [
+            "at http://ann:secret@shop/a@b",
+            "at http://ann:a/b@shop",
+            "at ann:secret@shop/up",
+        ] {
+            for bytes in 0..=text.len() {
+                let cut = cut_outside_logins(text, bytes);
+                assert!(!without_secrets(cut).contains("ann"), "{cut}");
+                assert!(cut.len() == bytes || cut == "at ", "{cut}");
+            }
         }
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(2_000))]
+
+        #[test]
+        fn a_clean_text_stays_as_it_is(text in r#"(a|a|1|:|:|@|@|/|://|:\\/\\/|\?|#|=| |"){0,12}"#) {
+            let once = without_secrets(&text);
+            prop_assert!(!has_secrets(&once), "{}", once);
+        }
 
         #[test]
         fn a_hidden_query_stays_as_it_is(
