@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::{
     Attempt, SendResult,
-    mail::MailWriter,
+    mail::{MailWriter, ObjectNames},
     smtp::{SmtpClient, SmtpConnection, diagnosis::SmtpOutcome, reply::RefusalTracker},
 };
 use crate::config::Config;
@@ -139,7 +139,7 @@ impl Mailer {
         connected
     }
 
-    /// If a filter may have refused the mail, sends it again without the text of agents.
+    /// If a filter may have refused the mail, sends it again without the text of agents, and then also without the ids of objects.
     pub(super) async fn send(&self, to: &Mailbox, notice: &Notice) -> Attempt {
         let mail = match self.writer.write(notice, to) {
             Ok(mail) => mail,
@@ -151,13 +151,15 @@ impl Mailer {
             }
         };
         let mut outcome = self.offer(to, &mail.bytes).await;
-        if let Ok(refused) = &outcome
-            && refused.may_be_about_content()
-            && let Ok(shorter) = self.writer.write_without_agent_text(notice, to)
-        {
-            let reply = &refused.answer.detail;
-            tracing::warn!(%to, reply, "the server refuses the content of a mail; sending it without the text of agents");
-            outcome = self.offer(to, &shorter.bytes).await;
+        for names in [ObjectNames::Defused, ObjectNames::Numbers] {
+            if let Ok(refused) = &outcome
+                && refused.may_be_about_content()
+                && let Ok(shorter) = self.writer.write_without_agent_text(notice, to, names)
+            {
+                let reply = &refused.answer.detail;
+                tracing::warn!(%to, reply, ?names, "the server refuses the content of a mail; sending it without the text of agents");
+                outcome = self.offer(to, &shorter.bytes).await;
+            }
         }
         Attempt {
             answer: self.judge(to, outcome),

@@ -336,8 +336,8 @@ pub(super) fn of_warning(kind: WarningKind, about: &str) -> Condition {
             about: About::Agent,
             verdict: "AGENT_REPORTS_LOST",
             message: &[
-                "Reports for {name} were lost.",
-                "Alarms still work for the other reports, but an alarm may be missing. First, check your monitors for alarms that you did not get.",
+                "Some reports for {name} were lost, or cannot be used.",
+                "Alarms still work for the other reports, but an alarm may be missing. First, remove the cause. Then check your monitors for alarms that you did not get.",
                 "Cause: {detail}",
             ],
             ..WARNING

@@ -38,7 +38,7 @@ impl LossLog {
              service more processors"
         );
         metrics::counter!(DELETED_RECORDS).increment(deleted.unsigned_abs());
-        let cause = "were deleted by the retention before they were read";
+        let cause = "were deleted before they were read, so retention.ms may be too short";
         self.add(topic, partition, &offsets, cause, now_ms());
     }
 

@@ -17,17 +17,30 @@ pub(super) fn defused(notice: &Notice) -> Notice {
     notice
 }
 
-/// Leaves out all that agents have written. Only the ids of the objects stay, and are defused.
-pub(super) fn left_out(notice: &Notice) -> Notice {
+/// How an email names its objects after a refusal.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum ObjectNames {
+    Defused,
+    /// For a filter that refuses even a defused id.
+    Numbers,
+}
+
+/// Leaves out all that agents have written.
+pub(super) fn left_out(notice: &Notice, names: ObjectNames) -> Notice {
+    let name = |at: usize, id: &str| match names {
+        ObjectNames::Defused => defuse_url(id),
+        ObjectNames::Numbers => format!("object {}", at + 1),
+    };
     let mut notice = notice.clone();
     notice.related.clear();
     for (at, cover) in notice.covers.iter_mut().enumerate() {
         if notice.items.get(at).is_none_or(NoticeItem::is_object) {
-            cover.object_id = defuse_url(&cover.object_id);
+            cover.object_id = name(at, &cover.object_id);
         }
     }
-    for item in notice.items.iter_mut().filter(|item| item.is_object()) {
-        item.state.object_id = defuse_url(&item.state.object_id);
+    let items = notice.items.iter_mut().enumerate();
+    for (at, item) in items.filter(|(_, item)| item.is_object()) {
+        item.state.object_id = name(at, &item.state.object_id);
         item.state.fields = None;
         change_texts(item, |_| None);
     }

@@ -23,6 +23,8 @@ use super::{
 use crate::{config::Config, policy::notice::Notice};
 
 mod agent_text;
+
+pub(crate) use agent_text::ObjectNames;
 mod wording;
 
 /// Namespace of the UUIDs in Message-IDs.
@@ -65,8 +67,13 @@ impl MailWriter {
     }
 
     /// Like [`Self::write`], for a server that has refused the content of that mail.
-    pub(crate) fn write_without_agent_text(&self, notice: &Notice, to: &Mailbox) -> Result<Mail> {
-        let view = TemplateData::of(&self.config, &agent_text::left_out(notice));
+    pub(crate) fn write_without_agent_text(
+        &self,
+        notice: &Notice,
+        to: &Mailbox,
+        names: ObjectNames,
+    ) -> Result<Mail> {
+        let view = TemplateData::of(&self.config, &agent_text::left_out(notice, names));
         self.write_view(
             notice,
             to,

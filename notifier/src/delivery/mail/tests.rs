@@ -688,6 +688,11 @@ fn a_mail_about_findings_begins_with_the_worst_and_speaks_of_no_votes() {
     for unwanted in ["vote", "WEIGHT", "say so", "PUT"] {
         assert!(!text.contains(unwanted), "{unwanted}: {text}");
     }
+
+    notice.items.push(notice.items[0].clone());
+    notice.covers.push(notice.covers[0].clone());
+    let grouped = written(&notice);
+    assert!(grouped.contains("\n      edr: Ransomware"), "{grouped}");
 }
 
 /// A finding that quotes the URL of malware, about an object with a hidden query.
@@ -739,10 +744,20 @@ fn decoded(mail: Mail) -> String {
 #[test]
 fn a_mail_after_a_refusal_has_no_text_of_agents() {
     for states in [vec![with_malware()], vec![with_malware(), state()]] {
-        let mail = writer()
-            .write_without_agent_text(&notice(states), &to())
-            .unwrap();
-        let all = decoded(mail);
+        let notice = notice(states);
+        let write = |names| {
+            decoded(
+                writer()
+                    .write_without_agent_text(&notice, &to(), names)
+                    .unwrap(),
+            )
+        };
+        let numbered = write(ObjectNames::Numbers);
+        assert!(
+            numbered.contains("object 1") && !numbered.contains("shop"),
+            "{numbered}"
+        );
+        let all = write(ObjectNames::Defused);
         assert!(
             all.contains("shop[.]example[.]com") && all.contains("is left out"),
             "{all}"

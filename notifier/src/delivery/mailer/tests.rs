@@ -57,7 +57,7 @@ async fn mails_that_wait_share_a_connection_and_each_ends_with_quit() {
 async fn a_mail_whose_content_is_refused_is_sent_again_without_the_text_of_agents() {
     use crate::delivery::mail::tests::{config, notice, with_malware};
     let cases: [(&'static [_], &[bool]); 3] = [
-        (&[(".", "554 5.7.1 spam")], &[true, false]),
+        (&[(".", "554 5.7.1 spam")], &[true, false, false]),
         (&[(".", "451 4.3.0 try again")], &[true]),
         (&[(".", "550 5.1.1 no such user")], &[true]),
     ];

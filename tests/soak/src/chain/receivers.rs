@@ -60,7 +60,7 @@ pub(super) struct Receivers {
 
 /// Words that identify a warning, in this release and in the last one.
 const WARNINGS: [(&str, Cause); 10] = [
-    ("were lost. Alarms still work", Cause::ReportsLost),
+    ("cannot be used. Alarms still work", Cause::ReportsLost),
     ("may be locked out", Cause::LoginRefused),
     ("stopped reporting on some objects", Cause::VotersLost),
     ("on an agent that has stopped", Cause::StaleVotes),
