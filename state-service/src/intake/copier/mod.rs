@@ -35,6 +35,7 @@ use session::CopySession;
 use topic::TopicContext;
 
 mod batch;
+mod copy_state;
 mod ends;
 mod for_scenario;
 mod for_service;

@@ -4,16 +4,19 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
 use common::now_ms;
-use e2e::{Service, TIMEOUT, run_test, run_test_with, until};
+use e2e::{Application, Service, TIMEOUT, run_test, run_test_with, until};
 use engine::testing::Random;
-use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
+use rdkafka::{
+    admin::{AdminOptions, NewTopic, TopicReplication},
+    producer::{BaseProducer, BaseRecord, Producer as _},
+};
 use serde_json::json;
-use test_servers::Kafka;
+use test_servers::{Kafka, Registry};
 
 use super::{
     faults::open_transaction, get, problems, several::Sensors, state_with, until_clock_shows,
 };
-use crate::kafka::brokers::own_kafka;
+use crate::kafka::brokers::{admin, own_kafka};
 
 /// The sensor whose topic has the trouble.
 const VICTIM: usize = 1;
@@ -28,6 +31,8 @@ enum Trouble {
     Deleted,
     HangingTransaction,
     Throttled,
+    /// The only broker that has the topic is down.
+    Leaderless,
 }
 
 /// Sensors that go on reporting, and what must become of their reports.
@@ -57,7 +62,7 @@ impl Watch<'_> {
             self.deadlines_ms.insert(host, at_ms + MAX_DELAY_MS);
             self.find(WORKING[0], &format!("innocent-{at_ms}")).await?;
             self.find(WORKING[0], "lasting").await?;
-            if trouble != Some(Trouble::Deleted) {
+            if !matches!(trouble, Some(Trouble::Deleted | Trouble::Leaderless)) {
                 self.find(VICTIM, "lasting").await?;
             }
             if trouble == Some(Trouble::Throttled) {
@@ -132,12 +137,30 @@ async fn set_quota(kafka: &Kafka, client_id: &str, bytes_per_second: u32) -> Res
     Ok(())
 }
 
+/// Creates each sensor's topic again, on the one broker that has the sensor's index.
+async fn give_each_topic_a_broker(app: &Application, sensors: &mut Sensors<'_>) -> Result<()> {
+    let admin = admin(app)?;
+    for (node, name) in (1..).zip(&sensors.names) {
+        sensors.topics.delete(name).await?;
+        let replicas: [&[i32]; 2] = [&[node], &[node]];
+        let topic = NewTopic::new(name, 2, TopicReplication::Variable(&replicas));
+        let create = async || Ok(admin.create_topics([&topic], &AdminOptions::new()).await?);
+        until("the topic is there", TIMEOUT, create, |all| all[0].is_ok()).await?;
+    }
+    sensors.topics = app.topics()?;
+    Ok(())
+}
+
 /// `TROUBLE_ROUNDS` repeats the trouble, for a soak.
 async fn the_others_go_on(name: &str, trouble: Trouble) -> Result<()> {
     let rounds = std::env::var("TROUBLE_ROUNDS").map_or(Ok(1), |text| text.parse())?;
-    let (kafka, app) = own_kafka(name, 1, &[]).await?;
+    let brokers = if trouble == Trouble::Leaderless { 3 } else { 1 };
+    let (kafka, app) = own_kafka(name, brokers, &[]).await?;
     run_test_with(app, async |app| {
-        let sensors = Sensors::create(app).await?;
+        let mut sensors = Sensors::create(app).await?;
+        if brokers > 1 {
+            give_each_topic_a_broker(app, &mut sensors).await?;
+        }
         let flags = [("freshness", "20s"), ("open-transaction-limit", "30s")];
         let service = sensors.start("a", &[0, 1, 2], &flags)?;
         service.ready().await?;
@@ -168,6 +191,11 @@ async fn the_others_go_on(name: &str, trouble: Trouble) -> Result<()> {
                     watch.suffer(trouble, &service).await?;
                     set_quota(&kafka, &copier, 1_000_000_000).await?;
                 }
+                Trouble::Leaderless => {
+                    kafka.stop_broker(VICTIM).await?;
+                    watch.suffer(trouble, &service).await?;
+                    kafka.start_broker(VICTIM).await?;
+                }
             }
             watch.report_for(21_000, None).await?;
         }
@@ -195,6 +223,39 @@ async fn the_others_go_on_while_a_transaction_hangs() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_others_go_on_while_a_topic_is_throttled() -> Result<()> {
     the_others_go_on("trouble-throttled", Trouble::Throttled).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_others_go_on_while_a_topic_has_no_leader() -> Result<()> {
+    the_others_go_on("trouble-leaderless", Trouble::Leaderless).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_others_go_on_while_a_record_waits_for_its_schema() -> Result<()> {
+    let registry = Registry::start().await?;
+    let kafka = e2e::shared_servers().await?.bootstrap();
+    let app = Application::at("trouble-schema", kafka, registry.url())?;
+    run_test_with(app, async |app| {
+        let sensors = Sensors::create(app).await?;
+        let service = sensors.start("a", &[0, 1, 2], &[("freshness", "1h")])?;
+        service.ready().await?;
+        registry.pause().await?;
+        let paused_ms = now_ms();
+        // Only the third sensor writes Avro.
+        for sensor in [2, 0, 1] {
+            sensors.find(sensor, &["web"]).await?;
+        }
+        until_clock_shows(paused_ms + 25_000).await?;
+        state_with(&service, "web", "COMPROMISED", 2).await?;
+        let agents = get(&service, "/v1/agents").await?;
+        let found = agents["alerting"]["problems"].to_string();
+        ensure!(found.contains(&sensors.names[2]), "{found}");
+
+        registry.resume().await?;
+        state_with(&service, "web", "COMPROMISED", 3).await?;
+        sensors.has_copies(&[("web".to_owned(), 3)].into()).await
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
