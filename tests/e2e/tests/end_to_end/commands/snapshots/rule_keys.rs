@@ -177,7 +177,9 @@ fn the_tables_have_every_key_of_the_manual() {
         .unwrap()
         .0;
     let cells = tables
-        .lines()
+        .split("\n\n")
+        .filter(|table| !table.starts_with("| type |"))
+        .flat_map(str::lines)
         .filter_map(|line| line.strip_prefix("| `")?.split_once(" | "));
     for key in cells.flat_map(|(cell, _)| cell.split('`').step_by(2)) {
         let mut tried = OF_VOTES
