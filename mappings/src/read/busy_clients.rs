@@ -35,7 +35,7 @@ pub struct PageRequest<'r> {
 pub enum SenderLoad {
     /// It is not busy, does no harm, or is the site's own.
     Ordinary,
-    /// It sends many of the site's requests, and they [do harm](super::harm).
+    /// It sends many of the site's requests, and they do harm.
     BusyClient,
     /// It is busy, but most of the site's visitors come through proxies, so it probably stands for many of them.
     BusyProxy,
