@@ -1,6 +1,6 @@
 //! The trouble of one of three topics stays with that topic.
 
-use std::collections::BTreeMap;
+use std::{cell::Cell, collections::BTreeMap};
 
 use anyhow::{Context as _, Result, ensure};
 use common::now_ms;
@@ -71,6 +71,23 @@ impl Watch<'_> {
             until_clock_shows(at_ms + 3_000).await?;
         }
         Ok(())
+    }
+
+    /// Kafka's tools can take longer than a vote counts, so the sensors must not wait for them.
+    async fn report_during(
+        &mut self,
+        trouble: Option<Trouble>,
+        change: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
+        let is_done = Cell::new(false);
+        let change = async { change.await.map(|()| is_done.set(true)) };
+        let report = async {
+            while !is_done.get() {
+                self.report_for(1_000, trouble).await?;
+            }
+            Ok(())
+        };
+        tokio::try_join!(change, report).map(drop)
     }
 
     /// Writes more than the quota lets through in three seconds.
@@ -187,14 +204,18 @@ async fn the_others_go_on(name: &str, trouble: Trouble) -> Result<()> {
                     open.abort_transaction(TIMEOUT)?;
                 }
                 Trouble::Throttled => {
-                    set_quota(&kafka, &copier, 10_000).await?;
+                    let change = set_quota(&kafka, &copier, 10_000);
+                    watch.report_during(None, change).await?;
                     watch.suffer(trouble, &service).await?;
-                    set_quota(&kafka, &copier, 1_000_000_000).await?;
+                    let change = set_quota(&kafka, &copier, 1_000_000_000);
+                    watch.report_during(None, change).await?;
                 }
                 Trouble::Leaderless => {
-                    kafka.stop_broker(VICTIM).await?;
+                    let change = kafka.stop_broker(VICTIM);
+                    watch.report_during(Some(trouble), change).await?;
                     watch.suffer(trouble, &service).await?;
-                    kafka.start_broker(VICTIM).await?;
+                    let change = kafka.start_broker(VICTIM);
+                    watch.report_during(Some(trouble), change).await?;
                 }
             }
             watch.report_for(21_000, None).await?;
