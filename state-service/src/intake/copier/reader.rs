@@ -11,7 +11,12 @@ use common::{
     kafka::{self, bookmark::Bookmark},
     process::time::now_ms,
 };
-use rdkafka::{Message as _, consumer::Consumer as _, error::KafkaError, message::BorrowedMessage};
+use rdkafka::{
+    Message as _,
+    consumer::Consumer as _,
+    error::{KafkaError, RDKafkaErrorCode},
+    message::BorrowedMessage,
+};
 
 use super::{
     meaning::Meaning,
@@ -274,7 +279,9 @@ impl<'q> OrderedReader<'q> {
     /// Looks for new records in the partitions without one. Returns whether there are any.
     fn poll_all(&mut self) -> anyhow::Result<bool> {
         for topic in &self.queues.topics {
-            if let Some(stray) = topic.consumer.poll(Duration::ZERO) {
+            if let Some(stray) = topic.consumer.poll(Duration::ZERO)
+                && !stray.as_ref().is_err_and(is_about_one_broker)
+            {
                 stray.context(topic.described.about())?;
                 bail!("a record has bypassed the queue of its partition");
             }
@@ -375,4 +382,13 @@ impl<'q> OrderedReader<'q> {
 
 fn millis(time: Duration) -> i64 {
     time.as_millis().try_into().unwrap_or(i64::MAX)
+}
+
+/// The client reconnects by itself, and reads from the other brokers meanwhile. A partition that needs this one stalls.
+fn is_about_one_broker(error: &KafkaError) -> bool {
+    use RDKafkaErrorCode::{BrokerTransportFailure, Resolve};
+    matches!(
+        error.rdkafka_error_code(),
+        Some(BrokerTransportFailure | Resolve)
+    )
 }
