@@ -11,7 +11,7 @@ const RECENT_PATHS: usize = 4;
 #[derive(Debug, Default)]
 pub(super) struct ClientConduct {
     pages: u32,
-    /// Those that were served, and were no repeats.
+    /// Those that were served, and did not repeat a recent path.
     useful: u32,
     failed: u32,
     /// Hashes; the oldest comes first.
@@ -24,7 +24,7 @@ impl ClientConduct {
         self.pages += 1;
         match status {
             Some(500..) => self.failed += 1,
-            // The parts of one download are no repeats.
+            // A download in parts asks for the same path many times.
             Some(206) => self.useful += 1,
             Some(200..300 | 304) | None => {
                 self.useful += u32::from(path.is_none_or(|path| self.note_path(path)));

@@ -7,9 +7,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{clients, warning::WarningCause};
 
-/// So many requests in a row are no accident,
+/// The warning needs this many requests in a row that name only proxies.
 const MIN_REQUESTS: u32 = 200;
-/// unless they ask for fewer paths than this, as health checks do.
+/// It also needs this many different paths, because a proxy's health checks ask for only a few.
 const MIN_PATHS: usize = 20;
 /// A scanner can claim to forward for others, but is rarely a site's only visitor for this long; in ms.
 const MIN_FORWARDING_MS: i64 = 3_600_000;

@@ -167,7 +167,7 @@ impl Mailer {
         }
     }
 
-    /// Fails if there is no connection.
+    /// Sends a mail once. Fails if it cannot connect to the server.
     async fn offer(&self, to: &Mailbox, bytes: &[u8]) -> Result<SmtpOutcome, SendResult> {
         let connection = self.connect().await?;
         Ok(self.send_on(connection, to, bytes).await)

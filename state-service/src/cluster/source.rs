@@ -30,7 +30,7 @@ pub(crate) struct TopicStatus {
     pub(crate) missing: Option<MissingRecords>,
 }
 
-/// The part of a topic that the copier goes on without.
+/// The partitions of a topic that the copier has stopped waiting for.
 #[derive(Debug, Clone)]
 pub(crate) struct MissingRecords {
     /// `None` stands for the whole topic.
@@ -306,7 +306,8 @@ impl SourceFacts {
 impl TopicFacts {
     /// Logs only the first of several failures in a row.
     fn set_status(&mut self, mut status: TopicStatus) {
-        let (topic, before) = (&self.name, &self.status);
+        let topic = &self.name;
+        let before = &self.status;
         if let (None, Some(error)) = (&before.error, &status.error) {
             tracing::warn!(
                 error,

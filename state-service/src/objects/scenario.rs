@@ -3,7 +3,6 @@
 //! The API knows its scenario only as an [`AnyScenario`], so it is compiled once, and not again for each scenario. The
 //! processor knows the type, because its speed matters.
 
-use ipnet::IpNet;
 use std::{borrow::Cow, collections::BTreeMap, net::IpAddr};
 
 use common::{
@@ -17,6 +16,7 @@ use engine::{
     scenario::{Scenario, VoteOf},
     service::Rejected,
 };
+use ipnet::IpNet;
 use mappings::fields::Fields;
 use serde_json::Value;
 use streams::store::{IdDigest, IsMarked, Store, StoreError};
@@ -150,7 +150,9 @@ impl dyn AnyScenario + '_ {
 
 /// The first of the `networks` that has an address in common with the address or network `id`.
 fn overlapping_network<'n>(networks: &'n [IpNet], id: &str) -> Option<&'n IpNet> {
-    networks.first()?;
+    if networks.is_empty() {
+        return None;
+    }
     let own = id
         .parse()
         .or_else(|_| id.parse::<IpAddr>().map(IpNet::from))

@@ -66,10 +66,8 @@ fn change_texts(item: &mut NoticeItem, change: impl Fn(&str) -> Option<String>) 
 }
 
 fn shown_fields(state: &ObjectState, defuse: impl Fn(&str) -> String) -> Option<Fields> {
-    let (fields, roles) = (
-        state.fields.as_ref()?,
-        state.field_roles.clone().unwrap_or_default(),
-    );
+    let fields = state.fields.as_ref()?;
+    let roles = state.field_roles.clone().unwrap_or_default();
     let is_among = |names: &[String], name: &str| names.iter().any(|one| one == name);
     let shown = fields
         .iter()

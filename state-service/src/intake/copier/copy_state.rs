@@ -38,7 +38,8 @@ impl CopyState<'_> {
     /// The partitions that have moved, stalled or come back since the last commit.
     pub(super) fn changes(&self) -> Vec<TopicChange> {
         let change = |topic: usize| {
-            let (offsets, stalls) = (&self.positions[topic].offsets, self.reader.stalls(topic));
+            let offsets = &self.positions[topic].offsets;
+            let stalls = self.reader.stalls(topic);
             let mut changed = self.reader.next_offsets(topic);
             changed.retain(|partition, next| {
                 offsets.get(partition) != Some(next)

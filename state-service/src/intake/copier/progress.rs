@@ -45,7 +45,7 @@ impl SampleFailure {
 #[derive(Default)]
 struct PartitionProgress {
     ends: PartitionEnds,
-    /// The copier's words, if it goes on without the partition.
+    /// Why the partition has stalled, as the copier has noted with its offset.
     stall: Option<String>,
     failure: Option<SampleFailure>,
 }

@@ -384,7 +384,7 @@ fn millis(time: Duration) -> i64 {
     time.as_millis().try_into().unwrap_or(i64::MAX)
 }
 
-/// The client reconnects by itself, and reads from the other brokers meanwhile. A partition that needs this one stalls.
+/// Is this a failed connection to a single broker? Kafka's client then reconnects, and still fetches from the other brokers.
 fn is_about_one_broker(error: &KafkaError) -> bool {
     use RDKafkaErrorCode::{BrokerTransportFailure, Resolve};
     matches!(

@@ -1,7 +1,7 @@
 //! Decides when a partition has stalled, so that the others go on without it, and when it is back. This code is pure, and times
 //! are in ms.
 //!
-//! A backlog is no stall: it is read in order for as long as it shrinks.
+//! A partition whose backlog shrinks has not stalled, and is read in order.
 
 use crate::cluster::source::STALLED_AFTER_MS;
 
