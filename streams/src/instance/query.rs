@@ -228,9 +228,7 @@ impl Query {
     /// waits for an ordinary transaction.
     #[must_use]
     pub fn expected_until_ms(&self, now_ms: i64) -> i64 {
-        let wait = self.copied.sources().tolerated_wait;
-        wait.filter(|wait| wait.contains(&now_ms))
-            .map_or(now_ms, |wait| wait.start)
+        self.copied.sources().expected_until_ms(now_ms)
     }
 
     /// Says how far the source topics were copied. No partition is complete beyond that time. Only for an instance that

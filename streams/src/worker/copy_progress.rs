@@ -19,6 +19,15 @@ pub struct SourceProgress {
     pub tolerated_wait: Option<Range<i64>>,
 }
 
+impl SourceProgress {
+    /// How far the copying must have come to count as current. That is `now_ms`, or else the start of a tolerated wait.
+    pub(crate) fn expected_until_ms(&self, now_ms: i64) -> i64 {
+        let wait = self.tolerated_wait.as_ref();
+        wait.filter(|wait| wait.contains(&now_ms))
+            .map_or(now_ms, |wait| wait.start)
+    }
+}
+
 #[derive(Debug)]
 struct Progress {
     sources: SourceProgress,

@@ -324,7 +324,9 @@ impl Timekeeper {
         let dates_copies = P::TASK_DUTIES.dates_copies;
         let copies = dates_copies.then(|| self.copied.announcement(settings.task.partitions));
         // While the copier is behind, agents may be unable to write to its topic. Without ticks, the log shows that as an outage.
-        let may_tick = self.copied.sources().copied_ms >= Some(wall_ms - TICK_INTERVAL_MS);
+        let sources = self.copied.sources();
+        let may_tick =
+            sources.copied_ms >= Some(sources.expected_until_ms(wall_ms) - TICK_INTERVAL_MS);
         let after_markers = LazyCell::new(|| input.fetcher.positions());
         let is_read = |partition: u32, next_offset: i64| {
             let end = input

@@ -25,7 +25,10 @@ pub(super) fn open_transaction(
 ) -> Result<BaseProducer> {
     let producer: BaseProducer = ClientConfig::new()
         .set("bootstrap.servers", app.bootstrap())
-        .set("transactional.id", format!("{topic}.open"))
+        .set(
+            "transactional.id",
+            format!("{topic}.open.{}", partitions[0]),
+        )
         .set("transaction.timeout.ms", "600000")
         .create()?;
     producer.init_transactions(TIMEOUT)?;
@@ -137,6 +140,37 @@ async fn an_open_transaction_holds_up_time_and_is_no_outage() -> Result<()> {
         ensure!(probes.verdicts(BANK).await? == ["UNDETERMINED", "FAILS"]);
         ensure!(!probes.verdicts("turns").await?.contains(&"FAILS".into()));
         Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transactions_that_follow_each_other_without_a_pause_are_no_outage() -> Result<()> {
+    run_test("source-overlap", async |app| {
+        let probes = Probes::create(app).await?;
+        let flags = [
+            ("source-topic", &*probes.topic),
+            ("partitions", "2"),
+            ("freshness", "1h"),
+        ];
+        let service = app.scenario("payments", "a", &flags)?;
+        probes.has_position(app).await?;
+        probes.send(BANK, 0, true).await?;
+        probes.send(BANK, 1, true).await?;
+        state_with(&service, BANK, "FAILS", 2).await?;
+
+        // The transactions overlap, so the copier never reaches the present.
+        let first = probes.leave_open(app, 0)?;
+        until_clock_shows(now_ms() + 28_000).await?;
+        let _second = probes.leave_open(app, 1)?;
+        until_clock_shows(now_ms() + 7_000).await?;
+        first.abort_transaction(TIMEOUT)?;
+        until_clock_shows(now_ms() + 10_000).await?;
+
+        let api = service.api().await?;
+        let list = api.request(Method::GET, "/v1/list", None).await?;
+        ensure!(list.status == StatusCode::OK, "{list:?}");
+        problems(&service, &[]).await.map(drop)
     })
     .await
 }
