@@ -51,49 +51,54 @@ impl ClientConduct {
     }
 }
 
-#[test]
-fn many_pages_are_harmful_if_they_fail_or_hammer_a_path() {
-    // Each client repeats its requests a hundred times. `#` stands for the number of the round.
-    let cases: [(_, &[_], _); 10] = [
-        ("an upload", &[("/dav/#", 201)], false),
-        (
-            "a careful one",
-            &[
-                ("/dav/#", 404),
-                ("/dav/#", 201),
-                ("/dav/#", 207),
-                ("/dav/#", 207),
-            ],
-            false,
-        ),
-        (
-            "a crawler",
-            &[("/a/#", 200), ("/b/#", 301), ("/c/#", 404)],
-            false,
-        ),
-        ("a mirror", &[("/pool/#", 304)], false),
-        ("a download in parts", &[("/large", 206)], false),
-        ("password guessing", &[("/login", 200)], true),
-        (
-            "the same with a form",
-            &[("/login", 200), ("/session", 200)],
-            true,
-        ),
-        ("a scan", &[("/#.php", 404)], true),
-        ("a scan that is redirected", &[("/#.php", 301)], true),
-        (
-            "an overloaded site",
-            &[("/a/#", 200), ("/b/#", 200), ("/c/#", 503)],
-            true,
-        ),
-    ];
-    for (case, requests, expected) in cases {
-        let mut conduct = ClientConduct::default();
-        for round in 0..100 {
-            for (path, status) in requests {
-                conduct.add(Some(&path.replace('#', &round.to_string())), Some(*status));
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_pages_are_harmful_if_they_fail_or_hammer_a_path() {
+        // Each client repeats its requests a hundred times. `#` stands for the number of the round.
+        let cases: [(_, &[_], _); 10] = [
+            ("an upload", &[("/dav/#", 201)], false),
+            (
+                "a careful one",
+                &[
+                    ("/dav/#", 404),
+                    ("/dav/#", 201),
+                    ("/dav/#", 207),
+                    ("/dav/#", 207),
+                ],
+                false,
+            ),
+            (
+                "a crawler",
+                &[("/a/#", 200), ("/b/#", 301), ("/c/#", 404)],
+                false,
+            ),
+            ("a mirror", &[("/pool/#", 304)], false),
+            ("a download in parts", &[("/large", 206)], false),
+            ("password guessing", &[("/login", 200)], true),
+            (
+                "the same with a form",
+                &[("/login", 200), ("/session", 200)],
+                true,
+            ),
+            ("a scan", &[("/#.php", 404)], true),
+            ("a scan that is redirected", &[("/#.php", 301)], true),
+            (
+                "an overloaded site",
+                &[("/a/#", 200), ("/b/#", 200), ("/c/#", 503)],
+                true,
+            ),
+        ];
+        for (case, requests, expected) in cases {
+            let mut conduct = ClientConduct::default();
+            for round in 0..100 {
+                for (path, status) in requests {
+                    conduct.add(Some(&path.replace('#', &round.to_string())), Some(*status));
+                }
             }
+            assert_eq!(conduct.is_harmful(), expected, "{case}");
         }
-        assert_eq!(conduct.is_harmful(), expected, "{case}");
     }
 }
