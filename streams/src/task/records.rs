@@ -129,7 +129,7 @@ impl<P: TaskProcessor> Task<P> {
             if self.time.clock.awaits_copies() && self.has_pending_change() {
                 return Ok(Some(RecordWait::DueWork));
             }
-            // So does that of a timer, on whether records are missing.
+            // Timers that were due before this tick must not learn from it that records are missing.
             if matches!(&own, OwnRecord::Tick(tick) if tick.missing_since_ms.is_some())
                 && !self.finish_due_work()?
             {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use common::process::time::now_ms;
 
 use super::{
-    batch::Batch, history::History, meaning::Meaning, position::CopyPosition,
+    batch::Batch, history::History, meaning::Meaning, original::Original, position::CopyPosition,
     reader::OrderedReader, topic::Stalls,
 };
 
@@ -76,15 +76,25 @@ impl CopyState<'_> {
         {
             let is_backlog = original.time.best_ms(None) < backlog_until_ms;
             deadline = if is_backlog { in_backlog } else { usual };
-            let is_its_topic = |position: &CopyPosition| position.topic == original.topic;
-            let mut topics = self.histories.iter().zip(&self.positions);
-            let history =
-                topics.find_map(|(history, at)| history.as_ref().filter(|_| is_its_topic(at)));
-            let history = history.filter(|history| history.contains(original.place()));
+            let history = history_with(original, &self.positions, &self.histories);
             batch.add(original, self.meaning.copies(original, history)?)?;
         }
         Ok(())
     }
+}
+
+/// The history of the topic of `original`, if that record is a part of it.
+fn history_with<'h>(
+    original: &Original<'_>,
+    positions: &[CopyPosition],
+    histories: &'h [Option<History>],
+) -> Option<&'h History> {
+    let mut topics = histories.iter().zip(positions);
+    topics.find_map(|(history, position)| {
+        history.as_ref().filter(|history| {
+            position.topic == original.topic && history.contains(original.place())
+        })
+    })
 }
 
 fn log_stalls(topic: &str, before: &Stalls, now: &Stalls) {
