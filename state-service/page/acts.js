@@ -94,7 +94,8 @@ async function send(ids, order, url = "") {
   for (let from = 0; from < ids.length; from += AT_ONCE) {
     const objects = ids.slice(from, from + AT_ONCE);
     const undo = order.undo && { ...order.undo, set_at_ms: Object.fromEntries(objects.map((id) => [id, order.undo.set_at_ms.get(id)])) };
-    const request = { method: "PATCH", headers: { "content-type": "application/json" }, body: JSON.stringify({ ...order, undo, objects }) };
+    const incidents = order.incidents && Object.fromEntries(objects.map((id) => [id, order.incidents.get(id)]));
+    const request = { method: "PATCH", headers: { "content-type": "application/json" }, body: JSON.stringify({ ...order, undo, incidents, objects }) };
     try {
       const { body } = await ask(`${url}v1/objects?wait=10s`, { ...request, signal: AbortSignal.timeout(30_000) });
       results.push(...body.results);
@@ -191,7 +192,7 @@ export async function endIn(url, id, what) {
 /**
  * Does the same with several objects. `act` is a key of `CHOICES`, or `end` to end their `fields.what`. Objects that are
  * already acknowledged are skipped when acknowledging, unless `fields.replaces` is set. With `fields.isHeld`, a release
- * ends held alarms instead of bans, which cannot be undone.
+ * ends held alarms instead of bans, which cannot be undone. An object in `fields.incidents` must still have that incident.
  *
  * Returns the ids that did not fail; null if the operator did not give a name.
  */
@@ -202,7 +203,7 @@ export async function perform(ids, act, fields = {}) {
   const kind = CHOICES[act] ?? Object.values(ACTS).find(({ what }) => what === fields.what);
   const endsHold = act === "release" && fields.isHeld;
   const order = isEnd ? { action: kind.clear, operator: by } : {
-    action: kind.set, operator: by, note: fields.note || null, expires_in: fields.end || null, take_over: fields.replaces,
+    action: kind.set, operator: by, note: fields.note || null, expires_in: fields.end || null, take_over: fields.replaces, incidents: fields.incidents,
     verdict: act === "override" ? fields.verdict : endsHold ? verdictsOf.normal : null,
   };
   const idle = ids.filter((id) => !attempts.get(id)?.isBusy);
@@ -233,20 +234,19 @@ export function endButtons(rows) {
   });
 }
 
-/** The form for one or several objects. It stays the same element, so nothing typed is lost. */
+/** The form for one or several objects. It stays the same element, so nothing typed is lost while its incident lasts. */
 export class Form {
   #ids;
   #page;
   #act = null;
-  /** The act that the operator has chosen. While it is not possible, the form shows the first one that is. */
+  /** The act that the operator has chosen, or has begun to type a reason for. While it is not possible, the button is disabled. */
   #wanted = null;
   #isBusy = false;
-  #replaces;
   #labels;
   /** Have all its objects a routine verdict? The owner of the form sets this. */
   isRoutine = false;
-  /** Has one of them an incident? The owner sets this, too. */
-  hasIncident = false;
+  /** The id of each object's incident, or null, as the operator sees it. The owner sets this, too. */
+  incidents = new Map();
   /** Have all of them, and has one of them, a held alarm? The owner sets these, too. */
   isHeld = false;
   hasHeld = false;
@@ -256,18 +256,15 @@ export class Form {
   holder = null;
   #dismisses = false;
 
-  /**
-   * `ids` returns the ids of the selected objects. With `replaces`, objects that are already acknowledged can be
-   * acknowledged again.
-   */
-  constructor(page, ids, replaces = false) {
+  /** `ids` returns the ids of the selected objects. */
+  constructor(page, ids) {
     this.#page = page;
     this.#ids = ids;
-    this.#replaces = replaces;
     const choose = (act) => h("label", {}, h("input", { type: "radio", name: "act", value: act, onchange: () => this.choose(act) }), CHOICES[act].label);
     this.#labels = new Map(Object.keys(CHOICES).map((act) => [act, choose(act)]));
     this.verdict = h("select", { name: "verdict", "aria-label": "Verdict", onchange: () => this.render() });
     this.note = h("input", { name: "note", placeholder: "Reason", "aria-label": "Reason", autocomplete: "off", maxlength: "2000" });
+    this.note.addEventListener("input", () => (this.#wanted ??= this.#act));
     this.end = h("select", { name: "end", "aria-label": "How long" });
     this.button = h("button", { class: "go" });
     this.by = h("p", { class: "by" });
@@ -282,9 +279,24 @@ export class Form {
 
   /** Returns whether this act is possible. */
   choose(act) {
+    if (!this.#offered()[act]) return false;
     [this.#wanted, this.#act] = [act, null];
     this.render();
-    return this.#act === act;
+    return true;
+  }
+
+  /** Forgets what was chosen and typed. */
+  reset() {
+    [this.#wanted, this.#act] = [null, null];
+    this.note.value = "";
+    this.verdict.selectedIndex = 0;
+  }
+
+  /** For each act, whether it is possible. */
+  #offered() {
+    const { summary } = this.#page;
+    if (this.isUnknown) return { override: true };
+    return { release: this.isRoutine || this.isHeld, acknowledge: !this.isRoutine && (!summary || canAlarm(summary.severities)), silence: true, override: true };
   }
 
   #show(act) {
@@ -302,17 +314,16 @@ export class Form {
   /** Shows the current number of objects, and why the last attempt has failed. */
   render() {
     const { summary } = this.#page;
-    const offered = this.isUnknown
-      ? { override: true }
-      : { release: this.isRoutine || this.isHeld, acknowledge: !this.isRoutine && (!summary || canAlarm(summary.severities)), silence: true, override: true };
-    for (const [act, label] of this.#labels) label.hidden = !offered[act];
+    const offered = this.#offered();
+    for (const [act, label] of this.#labels) label.hidden = !offered[act] && act !== this.#wanted;
     // The release of a held alarm cannot be undone, so it is never the default.
-    const act = offered[this.#wanted] ? this.#wanted : Object.keys(offered).find((one) => offered[one] && !(one === "release" && this.isHeld));
+    const act = this.#wanted ?? Object.keys(offered).find((one) => offered[one] && !(one === "release" && this.isHeld));
     const verdicts = Object.entries(this.#page.summary?.severities ?? {}).filter(([, severity]) => severity);
     const chosen = this.verdict.value;
     fill(this.verdict, verdicts.map(([verdict]) => h("option", { value: verdict }, words(verdict))));
     if (chosen) this.verdict.value = chosen;
-    const dismisses = act === "override" && this.hasIncident && !this.hasHeld && summary?.severities[this.verdict.value] === "NORMAL";
+    const hasIncident = this.incidents.values().some(Boolean);
+    const dismisses = act === "override" && hasIncident && !this.hasHeld && summary?.severities[this.verdict.value] === "NORMAL";
     const isChanged = act !== this.#act || dismisses !== this.#dismisses;
     this.#dismisses = dismisses;
     if (isChanged) this.#show(act);
@@ -322,7 +333,7 @@ export class Form {
     const takesOver = this.#act === "acknowledge" && this.holder && this.holder !== (operator.me?.name ?? typedName());
     const label = this.#act === "override" ? `Set${many} to ${words(this.verdict.value)}` : takesOver ? "Take over" : `${CHOICES[this.#act].label}${many}`;
     this.button.textContent = this.#isBusy ? "Sending…" : label;
-    this.button.disabled = this.#isBusy || !mayOperate() || !ids.length;
+    this.button.disabled = this.#isBusy || !mayOperate() || !ids.length || !offered[act];
     this.button.title = mayOperate() ? "" : "You may only read";
     fill(this.by, writer());
     const failed = ids.filter((id) => attempts.get(id)?.error);
@@ -336,18 +347,15 @@ export class Form {
 
   async #submit(event) {
     event.preventDefault();
-    if (this.#isBusy) return;
+    if (this.#isBusy || !this.#offered()[this.#act]) return;
     const ids = this.#ids();
     const note = this.note.value.trim();
-    const fields = { note, end: this.end.value, verdict: this.verdict.value, replaces: this.#replaces, isHeld: this.isHeld };
+    const fields = { note, end: this.end.value, verdict: this.verdict.value, replaces: Boolean(this.holder), isHeld: this.isHeld, incidents: this.incidents };
     this.#isBusy = true;
     const handled = await perform(ids, this.#act, fields);
     this.#isBusy = false;
-    if (handled) {
-      if (fields.isHeld && this.#wanted === "release") this.#wanted = null;
-      this.onDone?.(handled);
-      if (handled.length === ids.length && this.note.value.trim() === note) this.note.value = "";
-    }
+    if (handled) this.onDone?.(handled);
+    if (handled?.length === ids.length && this.note.value.trim() === note) this.reset();
     this.render();
     this.#page.changed();
   }

@@ -58,6 +58,8 @@ export class List {
   #lastPickedId = null;
   /** Ids of the groups that are open. */
   #open = new Set();
+  /** Ids of the rows that keep their places until the focus leaves the list. */
+  #kept = new Set();
   /** The element of each row on the page, and what it was drawn from, by object id. */
   #drawn = new Map();
   /** Was the last `pointerdown` a touch? Some browsers report the click of a tap as one of a mouse. */
@@ -82,6 +84,11 @@ export class List {
   /** Shows the result of an act in a list that is not watched. */
   refresh() {
     this.#readAgain(true);
+  }
+
+  /** An acknowledged row sorts lower. If it moved at once, the next alarm would slip above the focus. */
+  keepInPlace(id) {
+    this.#kept.add(id);
   }
 
   /** Clears the list after the filter has changed. */
@@ -115,6 +122,8 @@ export class List {
     }
     const isStill = this.#isTouch && performance.now() - this.#arrangedMs < STILL_MS;
     const pinned = new Set([...this.#body.querySelectorAll(isStill ? "tr" : "tr:hover, tr:focus-within")].map((tr) => tr.dataset.id));
+    if (!this.#body.contains(document.activeElement)) this.#kept.clear();
+    for (const id of this.#kept) pinned.add(id);
     this.all = rows;
     const all = isWatched ? lines(rows, { group: group ?? (find ? "none" : null), sort: sort === "time" ? sort : null }, this.#open, pinned) : rows;
     // Newer alarms can push a pinned row behind the limit.

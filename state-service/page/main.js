@@ -18,7 +18,7 @@ import { ObjectView } from "./object.js";
 import { Overview } from "./overview.js";
 import { Poll, failure } from "./poll.js";
 import { Installation, summaryOf } from "./scenarios.js";
-import { isPattern } from "./search.js";
+import { hasWildcard, isPattern } from "./search.js";
 import { ask, badge, canAlarm, clock, count, duration, fill, h, idText, looks, number, objectLink, objectPath, shade, time, unit, verdictsOf, words } from "./show.js";
 import { Silences, SilencesView, isFromPattern, mentions } from "./silences.js";
 import { status } from "./status.js";
@@ -235,12 +235,12 @@ function draw() {
   // Selected objects can leave the list while somebody types a reason. Without the field, the letters would be commands.
   const isInUse = list.selected.size > 0 || document.activeElement === selection.note;
   element("selected").hidden = !isInUse;
-  if (!isInUse) return;
+  if (!isInUse) return selection.reset();
   const selected = list.all.filter((row) => list.selected.has(row.id));
   selection.isRoutine = selected.length > 0 && selected.every((row) => summary.routine.includes(row.verdict));
   selection.isHeld = selected.length > 0 && selected.every((row) => row.isHeld);
   selection.hasHeld = selected.some((row) => row.isHeld);
-  selection.hasIncident = selected.some((row) => row.incident);
+  selection.incidents = new Map(selected.map((row) => [row.id, row.incident?.id ?? null]));
   selection.render();
   const withOwnSilence = (row) => (isFromPattern(row.silence, page.silences.value?.patterns) ? { ...row, silence: null } : row);
   fill(element("ends"), endButtons(selected.map(withOwnSilence)));
@@ -472,16 +472,19 @@ function act(what) {
   const id = line?.id ?? page.openId;
   if (!isBulk && !id) return;
   if (!isBulk && id === page.openId && panel.form.isUnknown && what !== "override") return;
-  if (!isBulk && what === "acknowledge") return perform([id], what);
+  if (!isBulk && what === "acknowledge") {
+    list.keepInPlace(id);
+    return perform([id], what);
+  }
   if (!isBulk && page.openId !== id) {
     location.hash = objectLink(id, query());
     navigate();
   }
+  // The form of a new selection does not know its objects yet, and cannot have the focus while it is hidden.
+  draw();
   const form = isBulk ? selection : panel.form;
   if (!form.choose(what)) return;
   if (what === "acknowledge") return form.element.requestSubmit();
-  // The form of a new selection is still hidden, and hidden elements cannot have the focus.
-  draw();
   form.note.focus();
 }
 
@@ -531,7 +534,7 @@ async function openExactName(text) {
   if (found.id) return element("panel").focus();
   draw();
   element("scroll").focus();
-  if (text.includes("*")) return;
+  if (hasWildcard(text)) return;
   const isUnknown = found.error.status === 404 || found.error.status === 400;
   const mayCreate = found.error.status === 404 && page.summary?.routine.length > 0;
   fill(element("no-exact"), [h("span", {},

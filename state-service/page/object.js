@@ -160,7 +160,7 @@ export class ObjectView {
     this.#page = page;
     this.#id = id;
     if (forms.size > 100) forms.clear();
-    if (!forms.has(id)) forms.set(id, new Form(page, () => [id], true));
+    if (!forms.get(id)?.note.value) forms.set(id, new Form(page, () => [id]));
     this.form = forms.get(id);
     this.form.onDone = () => this.read();
     this.elements = [this.#top, this.form.element, this.#facts];
@@ -223,12 +223,7 @@ export class ObjectView {
 
   render() {
     const state = this.#state;
-    this.form.isRoutine = shade(state?.verdict) === "ROUTINE";
-    this.form.isHeld = this.form.hasHeld = isHeld(state ?? {});
-    this.form.hasIncident = Boolean(state?.incident);
-    this.form.holder = state?.acknowledgement?.operator;
-    this.form.isUnknown = this.#isUnknown;
-    this.form.render();
+    this.#renderForm(state);
     const close = h("a", { class: "close", href: `#/${this.#page.query()}`, "aria-label": "Close", title: "Close  Esc" }, "✕");
     const title = h("h1", { dir: "ltr", translate: "no" }, idText(this.#id));
     if (!state) {
@@ -238,6 +233,21 @@ export class ObjectView {
     }
     fill(this.#top, [h("div", { class: "title" }, title, close), ...this.#verdict(state)]);
     fill(this.#facts, [relatedIncidents(this.#related.value), this.#why(state), findingsSection(state.incident), this.#agents(state), this.#told(), this.#past()]);
+  }
+
+  /** What was chosen and typed for one incident must not apply to the next one. */
+  #renderForm(state) {
+    const { form } = this;
+    if (state) {
+      const incidentId = state.incident?.id ?? null;
+      if (form.incidents.has(this.#id) && form.incidents.get(this.#id) !== incidentId) form.reset();
+      form.incidents = new Map([[this.#id, incidentId]]);
+    } else if (this.#isUnknown) form.incidents = new Map([[this.#id, null]]);
+    form.isRoutine = shade(state?.verdict) === "ROUTINE";
+    form.isHeld = form.hasHeld = isHeld(state ?? {});
+    form.holder = state?.acknowledgement?.operator;
+    form.isUnknown = this.#isUnknown;
+    form.render();
   }
 
   #verdict(state) {

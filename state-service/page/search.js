@@ -3,8 +3,11 @@
 /** A search reads all ids, so it waits this long for the next letter. */
 export const TYPING_MS = 200;
 
+/** `?~` begins a hidden query, and brackets with a colon hold an IPv6 address. @param {string} text */
+export const hasWildcard = (text) => /\*|\?(?!~)|\{.*\}|\[[^:\]]+\]/.test(text);
+
 /** Is this a pattern, such as `*.acme.example` or `192.0.2.0/24`, and not a part of a name? @param {string} text */
-export const isPattern = (text) => text.includes("*") || /^(\d+(\.\d+){3}|[\da-f]*:[\da-f]*:[\da-f:]*)\/\d+$/i.test(text);
+export const isPattern = (text) => hasWildcard(text) || /^(\d+(\.\d+){3}|[\da-f]*:[\da-f]*:[\da-f:]*)\/\d+$/i.test(text);
 
 /**
  * The query parameters that find this text, among the objects with a field such as `team:shop`.

@@ -1,7 +1,7 @@
 //! Handlers for the commands of operators. The answer has the position of the command in the reports topic. With `?wait`,
 //! it is sent when the command has been applied, or when the time is over.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use axum::{
     Json,
@@ -243,6 +243,9 @@ pub(super) struct BulkRequest {
     /// Should `ACKNOWLEDGE` also replace existing acknowledgements?
     #[serde(default)]
     take_over: bool,
+    /// The id of the incident that an object must still have, or null if it must have none. Otherwise, its result has status 412.
+    #[serde(default)]
+    incidents: BTreeMap<String, Option<String>>,
     undo: Option<BulkUndo>,
 }
 
@@ -315,6 +318,7 @@ pub(super) async fn bulk(
             ..CommandArguments::default()
         },
         take_over: body.take_over,
+        incidents: body.incidents,
         undo: body.undo,
         deadline: request.deadline,
     };

@@ -36,7 +36,9 @@ impl From<ObjectError> for Problem {
             E::OtherAgent { .. } => StatusCode::FORBIDDEN,
             E::UnknownObject(_) | E::UnknownMapping(_) => StatusCode::NOT_FOUND,
             E::AlreadyAcknowledged => StatusCode::CONFLICT,
-            E::VersionChanged(_) | E::TooLateToUndo(_) => StatusCode::PRECONDITION_FAILED,
+            E::VersionChanged(_) | E::IncidentChanged | E::TooLateToUndo(_) => {
+                StatusCode::PRECONDITION_FAILED
+            }
             E::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
             E::Invalid(_) | E::DeadLetter { .. } => StatusCode::UNPROCESSABLE_ENTITY,
             E::NotConfirmed

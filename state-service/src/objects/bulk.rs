@@ -23,7 +23,7 @@ use super::{
 
 /// Number of commands that are written and awaited at the same time. Each may need a connection to another instance.
 const CONCURRENCY: usize = 100;
-/// How often an object is tried whose state changes while it is acknowledged.
+/// How often an object is tried whose state changes between the checks and the command.
 const MAX_ATTEMPTS: usize = 3;
 /// Maximum length of the operator's name and the note together, in bytes. They are copied into each command.
 const MAX_TEXT_BYTES: usize = 10_000;
@@ -34,6 +34,8 @@ pub(crate) struct BulkCommand {
     pub(crate) arguments: CommandArguments,
     /// Does an acknowledgement also replace existing ones?
     pub(crate) take_over: bool,
+    /// For some objects, the id of the incident that the command is meant for; `None` if it is meant for a time without one.
+    pub(crate) incidents: BTreeMap<String, Option<String>>,
     pub(crate) undo: Option<BulkUndo>,
     pub(crate) deadline: Option<Instant>,
 }
@@ -146,9 +148,14 @@ impl ObjectService {
     ) -> ObjectResult<WriteReceipt> {
         check_id(id, self.max_object_id_bytes)?;
         let args = command.arguments_for(id)?;
+        let meant_incident = command.incidents.get(id);
         let id = &self.stored_id(id.to_owned(), Duration::ZERO).await?;
         let state = self.current_state(id).await?;
         let version = state.as_ref().map_or(0, |state| state.version);
+        let incident = state.as_ref().and_then(|state| state.incident.as_ref());
+        if meant_incident.is_some_and(|meant| meant.as_ref() != incident.map(|open| &open.id)) {
+            return Err(ObjectError::IncidentChanged);
+        }
         *before = state.and_then(|state| match command.action {
             Action::SetState | Action::ClearOverride => state.override_.map(Replaced::Override),
             Action::Acknowledge | Action::ClearAcknowledgement => {
@@ -162,8 +169,9 @@ impl ObjectService {
         }
         let deadline = command.deadline;
         // A condition makes the request wait, so it is set only if the client has asked to wait.
+        let depends_on_state = must_be_free || meant_incident.is_some();
         let condition =
-            (must_be_free && deadline.is_some()).then(|| Precondition::Versions(vec![version]));
+            (depends_on_state && deadline.is_some()).then(|| Precondition::Versions(vec![version]));
         #[rustfmt::skip]
         let execution = match command.action {
             Action::SetState => self.execute::<SetState>(id, args, condition, deadline).boxed(),

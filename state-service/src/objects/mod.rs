@@ -68,6 +68,8 @@ pub(crate) enum ObjectError {
     UnknownMapping(String),
     #[error("already acknowledged")]
     AlreadyAcknowledged,
+    #[error("nothing was changed, because an incident has ended or begun since you saw the object")]
+    IncidentChanged,
     #[error("nothing was changed, because {0}: read the object again before you retry")]
     VersionChanged(String),
     #[error("{0}")]

@@ -3,9 +3,9 @@ import test from "node:test";
 
 import { hostOf, searchFilter } from "../../page/search.js";
 
-test("stars and networks are patterns, and all else is a part of a name", () => {
-  for (const text of ["*.acme.example", "shop*", "192.0.2.0/24", "2001:DB8::/32"]) assert.deepEqual(searchFilter(text), { match: text });
-  for (const text of ["acme", "192.0.2.", "shop.example/24", "db:80/1", "/health"]) assert.deepEqual(searchFilter(text), { search: text });
+test("wildcards and networks are patterns, and all else is a part of a name", () => {
+  for (const text of ["*.acme.example", "shop*", "site0?.example", "{api,myapi}.example", "web-[1-3]", "192.0.2.0/24", "2001:DB8::/32"]) assert.deepEqual(searchFilter(text), { match: text });
+  for (const text of ["acme", "192.0.2.", "shop.example/24", "db:80/1", "/health", "/up?~3c06", "[2001:db8::1]"]) assert.deepEqual(searchFilter(text), { search: text });
   assert.deepEqual(searchFilter(""), {});
   assert.deepEqual(searchFilter("", "team:shop"), { field: "team:shop" });
 });

@@ -9,7 +9,7 @@ use super::{
     run_page_test, shows,
 };
 
-async fn both_say(service: &Service, site: &str, verdict: &str) -> Result<()> {
+pub(super) async fn both_say(service: &Service, site: &str, verdict: &str) -> Result<()> {
     let report = |agent| json!({"object_id": site, "agent_id": agent, "verdict": verdict});
     post_reports(service, json!(["berlin", "paris"].map(report))).await
 }
@@ -31,7 +31,7 @@ async fn the_page_acts_on_the_right_object_and_forgets_old_errors() -> Result<()
     .await
 }
 
-async fn search(browser: &Browser, text: &str) -> Result<()> {
+pub(super) async fn search(browser: &Browser, text: &str) -> Result<()> {
     go_to(browser, "#/").await?;
     gives(
         browser,

@@ -13,6 +13,7 @@ mod acting;
 mod agents;
 mod bans;
 mod calm;
+mod forms;
 mod installation;
 mod mistakes;
 mod night;
