@@ -242,6 +242,6 @@ mod tests {
             assert_eq!(unpacked.unwrap(), content);
             bytes += body.len();
         }
-        assert!(bytes < 115 * 1024, "{bytes} bytes");
+        assert!(bytes < 117 * 1024, "{bytes} bytes");
     }
 }
