@@ -258,13 +258,12 @@ async fn a_stalled_topic_is_named_and_causes_no_false_alarm_or_all_clear() -> Re
         sensors.find(1, &["lasting"]).await?;
         sensors.find(2, &[]).await?;
         state_with(&service, "lasting", "COMPROMISED", 2).await?;
-        let agents = get(&service, "/v1/agents").await?;
-        let mut all = agents["agents"].as_array().into_iter().flatten();
-        let quiet = all.find(|agent| agent["agent_id"] == sensors.names[2]);
-        ensure!(
-            quiet.is_some_and(|one| one["last_heard_ms"].is_i64()),
-            "{agents}"
-        );
+        let look = async || get(&service, "/v1/agents").await;
+        until("the quiet sensor is heard", TIMEOUT, look, |agents| {
+            let mut all = agents["agents"].as_array().into_iter().flatten();
+            all.any(|one| one["agent_id"] == sensors.names[2] && one["last_heard_ms"].is_i64())
+        })
+        .await?;
 
         // The second sensor renews its finding behind an open transaction, and adds one long after that of the first sensor.
         let open = open_transaction(app, &sensors.names[1], &[0, 1], b"{}")?;
