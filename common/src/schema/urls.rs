@@ -99,7 +99,7 @@ fn after_login(url: &str) -> Option<&str> {
     if let Some(at) = authority.rfind('@') {
         return Some(&url[at + 1..]);
     }
-    // What follows a colon and is no port begins a password with one of those three characters, which nobody has escaped.
+    // If the text after the colon is not a port, it begins a password that contains an unescaped `/`, `?` or `#`.
     let (_, port) = authority.rsplit(']').next()?.split_once(':')?;
     let (login, rest) = url.split_once('@')?;
     let is_port = port.trim_end_matches('\\').parse::<u16>().is_ok();
